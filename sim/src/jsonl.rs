@@ -28,12 +28,13 @@ use bytes::Bytes;
 use chunkserver_core::Node;
 use chunkserver_core::io::{Input, Output};
 use chunkserver_core::renewal::HeartbeatAnswer;
-use common::limits::{CHUNK_CLIENT_WINDOW, CHUNK_LEASE_MS, PIECE_BYTES_MAX, WRITE_BYTES_MAX};
+use client_core::push::{Fragment, Fragments};
+use common::limits::{CHUNK_CLIENT_WINDOW, CHUNK_LEASE_MS, WRITE_BYTES_MAX};
 use common::wire::chunk_chunk::Peer;
 use common::wire::chunk_master::{Register, StoreReply};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::client_master::{MasterReply, Mutation, Owner};
-use common::wire::{ChunkConfig, Piece, decode, encode};
+use common::wire::{ChunkConfig, decode, encode};
 use common::{ChunkHandle, ClientId, Code, Epoch, Refusal, RequestId, SessionId, StoreId, Time};
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use master_core::{Command, LogCommand, Metadata, RULES, Reply};
@@ -189,11 +190,14 @@ impl<W: Write> JsonNode<W> {
         let Some(me) = names.iter().position(|n| *n == name) else {
             return self.send_error(src, msg_id, MALFORMED, "node_ids must contain node_id");
         };
+
         let config = small_store(me as u64 + 1, 1);
         self.disk = empty_disk(&config);
         let id = StoreId(me as u32 + 1);
         self.node = Some(Node::new(id, open(config, &mut self.disk)?));
-        (self.name, self.node_names) = (name, names);
+        self.name = name;
+        self.node_names = names;
+
         self.apply(Command::Rules { number: RULES });
         for n in 0..self.node_names.len() {
             let uuid = n as u128 + 1;
@@ -206,6 +210,7 @@ impl<W: Write> JsonNode<W> {
                 "an empty master takes every store"
             );
         }
+
         // The lease never ends.
         let lease = HeartbeatAnswer::extending(SessionId(1), Time(0), u64::MAX, ChunkHandle(0));
         self.step(Input::HeartbeatAnswered(lease))?;
@@ -238,11 +243,13 @@ impl<W: Write> JsonNode<W> {
         if let Some(known) = self.allocated_chunks.get(&(file.clone(), index)) {
             return known.clone();
         }
+
         // Each chunk gets its own file, because clients of this protocol may request any index first.
         self.next_write += 1;
         // The first request registers the client.
         let seq = if self.next_write == 2 { 1 } else { self.next_write };
         let request = RequestId { client: ClientId(1), seq };
+
         let path = format!("/{:016x}/{index}", hash(file.as_bytes())).into_bytes();
         let mode = 0o644;
         let owner = Owner::default();
@@ -253,6 +260,7 @@ impl<W: Write> JsonNode<W> {
         let Reply::Client(MasterReply::AttrAndChunk { chunk: Some(chunk), .. }) = reply else {
             return json!({"error": format!("{reply:?}")});
         };
+
         let config = chunk.config;
         let name = |id: &StoreId| self.node_names[id.0 as usize - 1].clone();
         let secondaries: Vec<String> =
@@ -293,16 +301,19 @@ impl<W: Write> JsonNode<W> {
             let text = "chunk_write needs chunk_handle, offset, data (1 byte to 1 MiB), primary and secondaries, all of them known nodes";
             return self.send_error(src, msg_id, MALFORMED, text);
         };
+
         // The sender is the client id and `msg_id` the request number, so retries are recognised.
         let seq = msg_id.as_u64().unwrap_or(self.next_write) + 1;
         let request = RequestId { client: ClientId(hash(src.as_bytes()) as u128), seq };
         let lowest = seq.saturating_sub(CHUNK_CLIENT_WINDOW).max(1);
         let conn = self.next_write;
         self.next_write += 1;
+
         let me = self.store_named(&self.name).expect("init checked");
         // If this node has a replica, it is the first in the chain.
         let mut chain = config.members.clone();
         common::cold::sort_by_key(&mut chain, |m| *m != me);
+
         let handle = config.handle;
         let primary = config.primary;
         let members = config.members.len() as u8;
@@ -315,7 +326,9 @@ impl<W: Write> JsonNode<W> {
             inline: None,
             create: Some(config),
         };
-        let pieces_left = data.len().div_ceil(PIECE_BYTES_MAX);
+
+        let fragments = Fragments::new(request, handle, &chain, &data);
+        let pieces_left = fragments.len();
         let until = Instant::now() + REPLY_TIMEOUT;
         let write = ClientWrite {
             src: src.into(),
@@ -327,14 +340,9 @@ impl<W: Write> JsonNode<W> {
             deadline: until,
         };
         self.writes.insert(conn, write);
-        for index in 0..pieces_left {
-            let at = index * PIECE_BYTES_MAX;
-            let part = data.slice(at..(at + PIECE_BYTES_MAX).min(data.len()));
-            let index = index as u16;
-            let total = data.len() as u32;
-            let piece = Piece::of(&part);
-            let push = ClientChunk::Push { request, handle, index, total, chain: chain[1..].to_vec(), piece };
-            self.send_to_store(chain[0], conn, push, part)?;
+
+        for Fragment { message, payload } in fragments {
+            self.send_to_store(chain[0], conn, message, payload)?;
         }
         Ok(())
     }
@@ -393,6 +401,7 @@ impl<W: Write> JsonNode<W> {
             let now = Time(self.began.elapsed().as_nanos() as u64 + 1);
             let mut out = vec![];
             self.node.as_mut().expect("initialised").step(now, input, &mut out);
+
             for output in out {
                 match output {
                     Output::Disk(op) => inputs.push_back(Input::Disk(self.disk.perform(op))),
@@ -431,6 +440,7 @@ impl<W: Write> JsonNode<W> {
             let text = "a replica does not answer; whether it was written is not known";
             self.send_error(&write.src, &write.msg_id, CODE_TIMEOUT, text)?;
         }
+
         let mut again = vec![];
         let mut lost = vec![];
         for (name, link) in &mut self.links {
@@ -445,6 +455,7 @@ impl<W: Write> JsonNode<W> {
                 again.push((name.clone(), json!({"type": "cairn", "number": number, "line": line})));
             }
         }
+
         for (name, body) in again {
             self.send_line(&name, body)?;
         }
@@ -453,6 +464,7 @@ impl<W: Write> JsonNode<W> {
                 self.step(Input::PeerUnreachable { peer })?;
             }
         }
+
         let due = self.node.as_ref().and_then(|n| n.deadline());
         if due.is_some_and(|at| at.0 <= self.began.elapsed().as_nanos() as u64) {
             self.step(Input::Wake)?;
@@ -467,7 +479,8 @@ impl<W: Write> JsonNode<W> {
         link.sent_count += 1;
         let number = link.sent_count;
         if link.unacked.is_empty() {
-            (link.sent_at, link.last_ack) = (Some(Instant::now()), Some(Instant::now()));
+            link.sent_at = Some(Instant::now());
+            link.last_ack = Some(Instant::now());
         }
         link.unacked.push_back((number, line.clone()));
         self.send_line(to, json!({"type": "cairn", "number": number, "line": line}))
@@ -477,7 +490,9 @@ impl<W: Write> JsonNode<W> {
         let upto = body["upto"].as_u64().unwrap_or(0);
         let link = self.links.entry(src.into()).or_default();
         link.unacked.retain(|(number, _)| *number > upto);
-        (link.last_ack, link.sent_at, link.is_broken) = (Some(Instant::now()), None, false);
+        link.last_ack = Some(Instant::now());
+        link.sent_at = None;
+        link.is_broken = false;
         Ok(())
     }
 
@@ -506,6 +521,7 @@ impl<W: Write> JsonNode<W> {
     fn on_peer_line(&mut self, src: &str, from: StoreId, line: &Value) -> anyhow::Result<()> {
         let bytes = |key: &str| line[key].as_str().and_then(unhex).unwrap_or_default();
         let data = Bytes::from(bytes("data"));
+
         if line.get("peer").is_some() {
             let Ok(msg) = decode::<Peer>(&bytes("peer")) else { return Ok(()) };
             return self.step(Input::Peer { from, snapshot: 0, msg, data });
@@ -518,6 +534,7 @@ impl<W: Write> JsonNode<W> {
             let Ok(msg) = decode::<ClientChunkReply>(&bytes("msg")) else { return Ok(()) };
             return self.on_write_reply(conn, msg);
         }
+
         if line.get("allocate").is_some() {
             let answer = self.allocate(&line["allocate"]);
             let reply = json!({"allocated": answer, "for": line["for"], "msg_id": line["msg_id"]});

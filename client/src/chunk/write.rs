@@ -8,9 +8,10 @@ use crate::support::in_flight::OpenRequest;
 use crate::{Error, Result};
 use bytes::Bytes;
 use client_core::conn_choice::Transfer;
+use client_core::push::{Fragment, Fragments};
 use client_core::reachability::Failover;
 use client_core::{Attempts, RequestTicket, RetryAction, is_long_wire};
-use common::limits::{CHUNK_CLIENT_WINDOW, INLINE_BYTES_MAX, PIECE_BYTES_MAX};
+use common::limits::{CHUNK_CLIENT_WINDOW, INLINE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::{ChunkConfig, Piece};
 use common::{Code, Refusal, StoreId};
@@ -124,6 +125,7 @@ impl ChunkIo {
         Box::pin(async move {
             let inline = (data.len() <= INLINE_BYTES_MAX).then(|| Piece::of(&data));
             self.masters.counts().add_written(data.len() as u64);
+
             loop {
                 let session = self.writer.session();
                 let separate = (kind == WriteKind::UnderNewId).then(|| session.separate_requests());
@@ -136,6 +138,7 @@ impl ChunkIo {
                     data: data.clone(),
                     inline_checksums: inline.clone(),
                 };
+
                 let primary = config.primary;
                 let handle = config.handle;
                 let what = std::fmt::from_fn(move |f| write!(f, "{primary} to write to {handle}"));
@@ -144,6 +147,7 @@ impl ChunkIo {
                     .waits()
                     .report_if_slow(what, self.write_until_answered(&write, config))
                     .await;
+
                 if written.as_ref().is_err_and(|error| error.code().is_none()) {
                     self.writer.mark_doubtful(&session);
                 }
@@ -166,10 +170,12 @@ impl ChunkIo {
         let mut backoff = Backoff::until(deadline);
         let first_attempt_at = boot_time();
         let mut failover = Failover::new(first_attempt_at);
+
         // An attempt at an unreachable primary would only wait for its time limit.
         if config.members.len() > 1 && self.conns.is_marked(config.primary) {
             self.refresh_config(config, 0, true, &mut failover, deadline).await?;
         }
+
         let mut chain = self.push_chain(config);
         let mut pushed = inline.is_some();
         let mut attempts = Attempts::of_write();
@@ -178,11 +184,13 @@ impl ChunkIo {
         // Set if a store refuses the pushed data after an earlier `Write` got no reply.
         let mut refused = None;
         let mut silent = 0u32;
+
         let handle = config.handle;
         let unknown = |last: String| {
             let action = format!("write {} bytes to {}", data.len(), handle);
             Err(Error::Unknown { action, ms: began.elapsed().as_millis() as u64, last })
         };
+
         loop {
             let mut sent = false;
             let longer = 1 << silent.saturating_sub(1).min(TIMEOUT_DOUBLINGS_MAX);
@@ -191,11 +199,13 @@ impl ChunkIo {
                     self.push_timed(write, config, &chain).await?;
                     pushed = true;
                 }
+
                 self.run_before_sending();
                 if cancel.load(Ordering::Acquire) {
                     let refusal = locks_lost_refusal();
                     return Ok(if may_be_done { unknown(refusal.to_string()) } else { Err(refusal.into()) });
                 }
+
                 // Nothing is sent until the primary is reached, however long that takes.
                 self.conn(config.primary, ConnClass::Control).await?;
                 if !attempts.begin(boot_time()) {
@@ -205,6 +215,7 @@ impl ChunkIo {
                 self.commit(write, config, WRITE_TIMEOUT * longer).await
             };
             let tried = tried.await;
+
             let refusal = match &tried {
                 Ok(Err(Error::Refused(refusal))) => Some(refusal),
                 Ok(_) => None,
@@ -214,6 +225,7 @@ impl ChunkIo {
             if refusal.is_some_and(|r| r.code == Code::DiskFull) && self.pause_for_space(deadline).await {
                 continue;
             }
+
             let failure = match tried {
                 Ok(Err(Error::Refused(r))) if may_be_done && offset.is_none() && is_dedup_state_lost(&r) => {
                     return unknown(r.to_string());
@@ -232,6 +244,7 @@ impl ChunkIo {
                 }
                 Err(failure) => failure,
             };
+
             self.retries.fetch_add(1, Ordering::Relaxed);
             may_be_done |= sent && failure.refusal.as_ref().is_none_or(|r| !was_refused_at_once(r.code));
             tracing::debug!(
@@ -239,6 +252,7 @@ impl ChunkIo {
                 ms = began.elapsed().as_millis() as u64, next = ?failure.retry, last = failure.reason, "retrying a write"
             );
             silent += u32::from(sent && failure.refusal.is_none());
+
             if let (RetryAction::GiveUp, Some(refusal)) = (failure.retry, &failure.refusal) {
                 // A final refusal before any `Write` was sent: nothing was written.
                 if !attempts.have_begun() {
@@ -250,10 +264,12 @@ impl ChunkIo {
                     continue;
                 }
             }
+
             let lost = refused.is_some() && failure.retry == RetryAction::PushAgain;
             if lost || backoff.is_over() {
                 return unknown(refused.map_or(failure.reason, |r| r.to_string()));
             }
+
             match failure.retry {
                 RetryAction::PushAgain => {
                     // Any server of the chain may be the unresponsive one, so suspect all secondaries.
@@ -263,7 +279,8 @@ impl ChunkIo {
                     chain = vec![config.primary];
                 }
                 RetryAction::RefreshConfig => {
-                    let before = (config.epoch, config.primary);
+                    let old_epoch = config.epoch;
+                    let old_primary = config.primary;
                     match self
                         .refresh_config(config, 0, failure.is_unreachable, &mut failover, deadline)
                         .await
@@ -281,10 +298,11 @@ impl ChunkIo {
                         Err(Error::Unknown { last, .. }) if may_be_done => return unknown(last),
                         refreshed => refreshed?,
                     }
-                    if config.primary != before.1 {
+
+                    if config.primary != old_primary {
                         pushed = inline.is_some() || refused.is_some();
                     }
-                    if config.epoch != before.0 {
+                    if config.epoch != old_epoch {
                         // Replicas that were removed must not be in the chain any more.
                         chain = vec![config.primary];
                         continue;
@@ -312,6 +330,7 @@ impl ChunkIo {
         let began = Instant::now();
         let then = *timeout();
         let patience = Patience { quiet: Duration::from_millis(then.current_ms()), most: PUSH_TIMEOUT };
+
         // On a long wire, the connection for the commit is opened while the data travels.
         let connect = async {
             if self.conns.mark_used(config.primary, ConnClass::Control)
@@ -321,6 +340,7 @@ impl ChunkIo {
             }
         };
         let (pushed, ()) = join(self.push(write, config, chain, patience), connect).await;
+
         match &pushed {
             Ok(()) => timeout().record_latency(began.elapsed().as_millis() as u64),
             Err(failure) if failure.refusal.is_none() => timeout().record_timeout(then),
@@ -337,34 +357,29 @@ impl ChunkIo {
         chain: &[StoreId],
         patience: Patience,
     ) -> Attempt<()> {
-        let request = write.request.id();
-        let data = &write.data;
         let again = |last: String| FailedAttempt::new(last, RetryAction::PushAgain);
         let first_is_away = |e: NetError| {
             // If the unreachable store is the primary, report it to the masters. Otherwise bypass it.
             if chain[0] == config.primary { e.into() } else { again(e.to_string()) }
         };
+
         let mut conn = self.conn(chain[0], ConnClass::Bulk).await.map_err(first_is_away)?;
         if write.kind == WriteKind::Independent {
             conn = self.conns.spread(chain[0], conn, Transfer::Write);
         }
         let passed = self.conns.chain_progress(chain);
         let patience = self.timeouts_for(&conn, patience);
+
         let mut answers = vec![];
-        for (index, at) in (0..data.len()).step_by(PIECE_BYTES_MAX).enumerate() {
-            let part = data.slice(at..(at + PIECE_BYTES_MAX).min(data.len()));
-            let msg = ClientChunk::Push {
-                request,
-                handle: config.handle,
-                index: index as u16,
-                total: data.len() as u32,
-                chain: chain[1..].to_vec(),
-                piece: Piece::of(&part),
-            };
-            let sent =
-                self.send_to_store(&conn, config, chain[0], msg, vec![part], Some(passed.clone())).await;
+        for Fragment { message, payload } in
+            Fragments::new(write.request.id(), config.handle, chain, &write.data)
+        {
+            let sent = self
+                .send_to_store(&conn, config, chain[0], message, vec![payload], Some(passed.clone()))
+                .await;
             answers.push(sent.map_err(|e| again(e.to_string()))?);
         }
+
         for answer in answers {
             match conn.answer_with_idle_timeout(answer, patience, &passed).await {
                 Ok((ClientChunkReply::Staged, _)) => {}
@@ -393,6 +408,7 @@ impl ChunkIo {
         let offset = write.offset;
         let len = write.data.len() as u32;
         let msg = ClientChunk::Write { request, lowest, handle, offset, len, inline, create };
+
         match self.call_store(config, config.primary, msg, payload, limit).await? {
             ClientChunkReply::Written { offset, .. } => Ok(Ok(offset)),
             ClientChunkReply::Refused(refusal) => {
