@@ -12,6 +12,7 @@ pub(crate) mod record;
 pub(crate) mod removals;
 pub(crate) mod table;
 
+use crate::stores::fullness::FillLimit;
 use crate::{Answer, Chunk, Metadata, require};
 use common::limits::{CHUNK_BYTES_MAX, MIN_REPLICAS};
 use common::wire::ChunkConfig;
@@ -20,7 +21,7 @@ use common::wire::client_master::{ChunkReport, Policy};
 use common::wire::strips::CodedConfig;
 use common::{ChunkHandle, Code, Epoch, FileId, Mutant, Refusal, ServerId, SessionId, StoreId};
 use holders::ChunkStores;
-use placement::{PlacementHint, PlacementRequest, UsableSpace, place_within};
+use placement::{PlacementHint, PlacementRequest, place_within};
 use record::AttainedReplicas;
 use table::Coding;
 
@@ -111,7 +112,7 @@ impl Metadata {
         file: FileId,
         policy: &Policy,
         hint: PlacementHint,
-        room: UsableSpace,
+        room: FillLimit,
     ) -> Answer<ChunkHandle> {
         let want = policy.replication.expect("an effective policy is complete");
         let request = PlacementRequest {

@@ -1,6 +1,7 @@
 //! Owns `Stores`: the stores, their chunkservers, and their leases, which are called sessions in the code. It
 //! knows nothing of chunks or files, and no code outside this folder can change it but by its methods.
 
+pub(crate) mod fullness;
 pub(crate) mod labels;
 mod outages;
 pub(crate) mod pools;

@@ -4,8 +4,8 @@
 mod sample;
 
 use crate::stores::PLACEMENT_WEIGHT;
+use crate::stores::fullness::FillLimit;
 use crate::{Metadata, StoreRecord};
-use common::limits::has_space;
 use common::{Feature, ServerId, StoreId};
 use std::collections::BTreeSet;
 
@@ -93,19 +93,10 @@ impl Norm {
     }
 }
 
-/// How much of a store's space a new chunk may count on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum UsableSpace {
-    /// Only the space outside the reserve for growing chunks (`has_space`).
-    Ordinary,
-    /// The reserve, too, as long as the whole chunk fits.
-    Reserve,
-}
-
 /// The stores of a new chunk: first the primary, then the others in the order of the chain. There are fewer
 /// than requested only if there are not enough servers.
 pub fn place(state: &Metadata, request: &PlacementRequest) -> Vec<StoreId> {
-    place_within(state, request, UsableSpace::Ordinary)
+    place_within(state, request, FillLimit::Ordinary)
 }
 
 /// Whether placement compares a sample of the stores instead of all.
@@ -114,14 +105,14 @@ pub(crate) fn is_sampled(state: &Metadata) -> bool {
 }
 
 /// Like `place`, but the caller decides whether the stores' reserves may be used.
-pub(crate) fn place_within(state: &Metadata, request: &PlacementRequest, room: UsableSpace) -> Vec<StoreId> {
+pub(crate) fn place_within(state: &Metadata, request: &PlacementRequest, room: FillLimit) -> Vec<StoreId> {
     let stores = |is_drained: bool| {
         let all = state.all_stores().filter(move |(id, _)| state.stores.is_drained(*id) == is_drained);
         all.filter(|(id, store)| can_take_chunk(state, *id, store, request, room))
     };
     let mut chosen = vec![];
     // Pools lack the full stores, whose reserves are rarely asked for.
-    if is_sampled(state) && room == UsableSpace::Ordinary {
+    if is_sampled(state) && room == FillLimit::Ordinary {
         chosen = sample::choose_stores(state, request);
     } else {
         choose_stores(state, request, &stores(false).collect::<Vec<_>>(), &mut chosen);
@@ -187,7 +178,7 @@ pub(crate) fn place_replica(
     let racks: BTreeSet<&str> = staying.iter().filter_map(of).map(|s| s.register.rack.as_str()).collect();
     let taken = |s: &StoreRecord| racks.contains(s.register.rack.as_str());
     let free = |id: StoreId, s: &StoreRecord| {
-        can_take_chunk(state, id, s, request, UsableSpace::Ordinary)
+        can_take_chunk(state, id, s, request, FillLimit::Ordinary)
             && !state.stores.is_drained(id)
             && !servers.contains(&s.server)
     };
@@ -218,14 +209,9 @@ fn can_take_chunk(
     id: StoreId,
     store: &StoreRecord,
     request: &PlacementRequest,
-    room: UsableSpace,
+    room: FillLimit,
 ) -> bool {
-    let capacity = store.register.capacity;
-    let used = store.register.used;
-    let fits = match room {
-        UsableSpace::Ordinary => has_space(capacity, used, request.chunk_bytes),
-        UsableSpace::Reserve => capacity.saturating_sub(used) >= request.chunk_bytes,
-    };
+    let fits = room.admits(store.register.capacity, store.register.used, request.chunk_bytes);
     store.session().is_some() && fits && state.stores.is_in_label(id, request.label)
 }
 

@@ -7,8 +7,9 @@
 
 use super::StoreObservations;
 use crate::chunks::table::Coding;
-use crate::planner::forms::{FillLimit, StoreShortage};
+use crate::planner::forms::StoreShortage;
 use crate::planner::{KnownStores, Planner, StoreView, Traffic};
+use crate::stores::fullness::FillLimit;
 use crate::strips::policy;
 use crate::{Chunk, ChunkStores, CodingJob, Command, JobPlan, Metadata};
 use common::erasure::CODED_BYTES_MIN;

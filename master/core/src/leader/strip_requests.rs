@@ -2,8 +2,9 @@
 //! erasure coding.
 
 use super::Leadership;
-use crate::planner::forms::{FillLimit, StoreShortage};
+use crate::planner::forms::StoreShortage;
 use crate::planner::{Planner, StoreView};
+use crate::stores::fullness::FillLimit;
 use crate::strips::jobs;
 use crate::{Answer, CodingJob, Command, Decision, JobPlan, Metadata, require};
 use common::wire::strips::{JobFailure, JobReport};

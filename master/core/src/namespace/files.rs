@@ -1,10 +1,11 @@
 //! Files: how they are created, and get their chunks and length.
 
 use super::permissions;
-use crate::chunks::placement::{PlacementHint, UsableSpace};
+use crate::chunks::placement::PlacementHint;
 use crate::namespace::quota::admission::QuotaDemand;
 use crate::namespace::quota::credit::Destination;
 use crate::namespace::unnamed::UnnamedReason;
+use crate::stores::fullness::FillLimit;
 use crate::tree::inode::{Body, FilePart, Inode};
 use crate::tree::totals::Totals;
 use crate::tree::{refuse, require_at, route};
@@ -111,7 +112,7 @@ impl Metadata {
             return Ok(());
         }
         let demand = QuotaDemand::new(Totals::NOTHING, Totals::NEW_CHUNK);
-        let handle = self.new_chunk_for(id, demand, chunk, UsableSpace::Ordinary)?;
+        let handle = self.new_chunk_for(id, demand, chunk, FillLimit::Ordinary)?;
         self.push_part(id, handle, 0);
         Ok(())
     }
@@ -122,7 +123,7 @@ impl Metadata {
         id: FileId,
         demand: QuotaDemand,
         hint: PlacementHint,
-        room: UsableSpace,
+        room: FillLimit,
     ) -> Answer<ChunkHandle> {
         let policy = self.stamp_of(&self.tree, id).clone();
         self.check_inode_quotas(id, demand)?;
@@ -292,7 +293,7 @@ impl Metadata {
                 _ => require_sealed(chunk.sealed)?,
             }
         }
-        let handle = self.new_chunk_for(id, QuotaDemand::new(minus, plus), hint, UsableSpace::Ordinary)?;
+        let handle = self.new_chunk_for(id, QuotaDemand::new(minus, plus), hint, FillLimit::Ordinary)?;
         if let Some((last, length)) = declared {
             self.set_length(last, length, true);
         }
@@ -459,9 +460,9 @@ impl Metadata {
         // Replacing a file's contents frees at least one chunk, so the new chunk may use the stores' reserve.
         let may_use_reserve = self.rules.has(Feature::EmptyUsesReserve)
             && has.iter().any(|handle| *handle != ChunkHandle::HOLE);
-        let add = |chunk| match self.new_chunk_for(id, demand, chunk, UsableSpace::Ordinary) {
+        let add = |chunk| match self.new_chunk_for(id, demand, chunk, FillLimit::Ordinary) {
             Err(refusal) if refusal.code == Code::NoServers && may_use_reserve => {
-                self.new_chunk_for(id, demand, chunk, UsableSpace::Reserve)
+                self.new_chunk_for(id, demand, chunk, FillLimit::Capacity)
             }
             added => added,
         };

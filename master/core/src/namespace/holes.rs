@@ -3,8 +3,9 @@
 //! replicas would have to free it as of the same moment, which needs an operation of its own in the data
 //! path. With smaller chunks, punching frees more.
 
-use crate::chunks::placement::{PlacementHint, UsableSpace};
+use crate::chunks::placement::PlacementHint;
 use crate::namespace::quota::admission::QuotaDemand;
+use crate::stores::fullness::FillLimit;
 use crate::tree::inode::FilePart;
 use crate::tree::totals::Totals;
 use crate::{Answer, Metadata, require};
@@ -49,7 +50,7 @@ impl Metadata {
         let whole = policy.chunk_bytes.unwrap_or(CHUNK_BYTES_MAX);
         let from = (offset / whole * whole).max(start);
         let to = (offset / whole * whole + whole).min(start + hole.length);
-        let handle = self.new_chunk(id, &policy, hint, UsableSpace::Ordinary)?;
+        let handle = self.new_chunk(id, &policy, hint, FillLimit::Ordinary)?;
         let mut inode = self.tree.inodes()[&id].clone();
         inode.file_mut().fill_hole(index, handle, from - start, to - from);
         self.tree.put_inode(id, inode);
@@ -77,7 +78,7 @@ impl Metadata {
         let about = "the offset lies beyond the end of the file";
         require(is_possible && self.rules.has(Feature::FillsBeyondEnd), Code::BeyondEnd, about)?;
         let demand = QuotaDemand::new(Totals::NOTHING, Totals::of_bytes(gap + 1));
-        let handle = self.new_chunk_for(id, demand, hint, UsableSpace::Ordinary)?;
+        let handle = self.new_chunk_for(id, demand, hint, FillLimit::Ordinary)?;
         self.push_part(id, ChunkHandle::HOLE, gap);
         self.push_part(id, handle, 0);
         self.tree.touch(id, now, now);

@@ -6,10 +6,10 @@
 //! of them.
 
 use super::targets::{Purpose, REBUILDS_PER_STORE_MAX};
-pub(crate) use super::view::FillLimit;
 use super::view::{Fit, Store};
 use super::{BlockReason, ChunkPlanner, Planner, Step};
 use crate::chunks::placement::tie_breaker;
+use crate::stores::fullness::FillLimit;
 use common::limits::MIN_REPLICAS;
 use common::{ChunkHandle, ErasureCode, Mutant, StoreId};
 

@@ -2,9 +2,9 @@
 //! happen first.
 
 use super::targets::Purpose;
-use super::view::FillLimit;
 use super::{BlockReason, ChunkPlanner, Flaw, Step, forms};
 use crate::ChunkStores;
+use crate::stores::fullness::FillLimit;
 use common::{Code, StoreId};
 use std::cmp::Reverse;
 

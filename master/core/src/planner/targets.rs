@@ -1,10 +1,11 @@
 //! Chooses the target store for a replica or strip, and the store that the target replaces.
 
 use super::spread::{Crowding, Spread};
-use super::view::{FillLimit, Fit, REBALANCE_GAP_PPM, SIMILAR_USAGE_PPM, Store};
+use super::view::{Fit, REBALANCE_GAP_PPM, SIMILAR_USAGE_PPM, Store};
 use super::{BlockReason, ChunkPlanner, Step};
 use crate::ChunkStores;
 use crate::chunks::placement::tie_breaker;
+use crate::stores::fullness::FillLimit;
 use common::limits::{COPIES_FROM_STORE_MAX, COPIES_TO_STORE_MAX, MIN_REPLICAS};
 use common::{Code, Mutant, StoreId};
 use std::cmp::Reverse;

@@ -1,22 +1,17 @@
 //! The stores as the planner sees them: the state, what only the leader knows, and the moves in progress.
 
 use super::traffic::Traffic;
+use crate::stores::fullness::{FULL_PPM, FillLimit, used_ppm};
 use crate::stores::labels::allows;
-use crate::stores::space::uncrowded_bytes;
 use crate::{CodingJob, JobPlan, Metadata};
-use common::limits::has_space;
 use common::{ChunkHandle, Feature, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Shares of a store's capacity are counted in millionths.
-const FULL_PPM: u64 = 1_000_000;
 /// Rebalancing moves chunks only between stores whose utilization differs by at least this much.
 pub(super) const REBALANCE_GAP_PPM: u64 = FULL_PPM / 10;
 /// Stores whose utilization differs by less than this count as equally full. Coarse steps keep the number of
 /// distinct replica sets low.
 pub(super) const SIMILAR_USAGE_PPM: u64 = FULL_PPM / 50;
-/// Steps that free space in the end may fill a store up to this share.
-const RESERVE_LIMIT_PPM: u64 = FULL_PPM / 100 * 98;
 
 /// The facts about stores that only the leader has.
 #[derive(Clone, Debug, Default)]
@@ -34,17 +29,6 @@ pub struct KnownStores {
     /// The wall clock, in nanoseconds since 1970. With 0, only chunks that have reached their cold label
     /// count as cold.
     pub now_wall_ns: i64,
-}
-
-/// How full a step may make a store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FillLimit {
-    /// Up to the threshold at which trash is deleted early (`CROWDED_PER_MILLE`).
-    Uncrowded,
-    /// Up to the limit for new chunks: for lost replicas, and for blocked writers.
-    Ordinary,
-    /// Nearly full: for steps that free more space than they take.
-    Reserve,
 }
 
 /// Whether a store has space for a replica or strip.
@@ -114,26 +98,18 @@ static FORGOTTEN_STORE: Store = Store {
 };
 
 impl Store {
-    fn to_ppm(&self, bytes: u64) -> u64 {
-        ((bytes as f64 * FULL_PPM as f64 / self.capacity.max(1) as f64) as u64).min(2 * FULL_PPM)
-    }
-
     /// The expected utilization after removing these bytes, in millionths.
     pub(super) fn ppm_without(&self, bytes: u64) -> u64 {
-        self.to_ppm(self.used_as_source.saturating_sub(bytes))
+        used_ppm(self.capacity, self.used_as_source.saturating_sub(bytes))
     }
 
     /// The expected utilization after adding these bytes, in millionths.
     pub(super) fn ppm_with(&self, bytes: u64) -> u64 {
-        self.to_ppm(self.used_as_target.saturating_add(bytes))
+        used_ppm(self.capacity, self.used_as_target.saturating_add(bytes))
     }
 
     pub(super) fn fit(&self, bytes: u64, fill: FillLimit) -> Fit {
-        let fits = |used: u64| match fill {
-            FillLimit::Uncrowded => used.saturating_add(bytes) <= uncrowded_bytes(self.capacity),
-            FillLimit::Ordinary => has_space(self.capacity, used, bytes),
-            FillLimit::Reserve => self.to_ppm(used.saturating_add(bytes)) <= RESERVE_LIMIT_PPM,
-        };
+        let fits = |used: u64| fill.admits(self.capacity, used, bytes);
         match (fits(self.used_max), fits(self.used)) {
             (true, _) => Fit::Yes,
             (false, true) => Fit::Perhaps,

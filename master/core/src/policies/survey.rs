@@ -2,7 +2,7 @@
 //! would need. Pages follow the inode numbers, so that no rename hides a file between two pages.
 
 use super::adoption::Adoption;
-use crate::stores::space::uncrowded_bytes;
+use crate::stores::fullness::uncrowded_bytes;
 use crate::tree::{Tree, require_at};
 use crate::{Answer, Chunk, Metadata};
 use common::wire::path::inode_path;

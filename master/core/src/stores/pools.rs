@@ -3,9 +3,9 @@
 //! A pool follows from the store tables alone, and is dropped whenever these change in a way that concerns
 //! it. So a master that has kept a pool chooses the same stores as one that has just started.
 
+use super::fullness::FillLimit;
 use super::{StoreRecord, Stores};
 use common::StoreId;
-use common::limits::has_space;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -75,7 +75,7 @@ impl Stores {
     /// Whether the pool of this label contains a store.
     pub(crate) fn is_in_pool(&self, id: StoreId, store: &StoreRecord, label: &str) -> bool {
         store.session().is_some()
-            && has_space(store.register.capacity, store.register.used, 0)
+            && FillLimit::Ordinary.admits(store.register.capacity, store.register.used, 0)
             && !self.tables.draining.contains_key(&store.server)
             && self.is_in_label(id, label)
     }

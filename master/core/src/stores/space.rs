@@ -1,35 +1,12 @@
 //! Computes how much can be stored, with as many replicas as a policy wants, on different servers. Racks do
 //! not limit that: replicas share a rack when the others are full.
 
+use super::fullness::{excess_bytes_of, usable_bytes};
 use super::{StoreRecord, Stores};
-use common::limits::{CHUNK_BYTES_MAX, FULL_PERMILLE, MIN_REPLICAS, REPLICATION_DEFAULT};
-use common::wire::chunk_master::Register;
+use common::limits::{CHUNK_BYTES_MAX, MIN_REPLICAS, REPLICATION_DEFAULT};
 use common::wire::client_master::{Policy, Space};
 use common::{ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Above this utilization, in thousandths, a store is crowded, and trash is deleted early.
-pub const CROWDED_PER_MILLE: u64 = 900;
-
-/// The use in bytes up to which a store gets new chunks (`has_space`).
-fn usable_bytes(capacity: u64, chunk_bytes: u64) -> u64 {
-    let full = (u128::from(capacity) * u128::from(FULL_PERMILLE) / 1000) as u64;
-    full.min(capacity.saturating_sub(2 * chunk_bytes))
-}
-
-/// The use in bytes up to which a store gets data that could stay elsewhere. A small store is crowded when
-/// two chunks no longer fit. A tiny one always is, so it may be half full.
-pub(crate) fn uncrowded_bytes(capacity: u64) -> u64 {
-    let reserve = (2 * CHUNK_BYTES_MAX).min(capacity / 2);
-    (capacity / 1000 * CROWDED_PER_MILLE).min(capacity - reserve)
-}
-
-/// The bytes by which a store is too full. A small store is too full as soon as two chunks no longer fit.
-fn excess_bytes_of(Register { capacity, used, .. }: &Register) -> u64 {
-    used.saturating_sub(
-        (capacity / 1000 * CROWDED_PER_MILLE).min(capacity.saturating_sub(2 * CHUNK_BYTES_MAX)),
-    )
-}
 
 /// The most data that can be stored with this many replicas, each in a different failure domain. `capacities`
 /// has the space of each domain.

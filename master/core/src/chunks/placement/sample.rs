@@ -6,10 +6,10 @@
 //! chunk gets as many servers and racks as if all stores had been compared.
 
 use super::{Norm, PlacementRequest, PlacementScore};
+use crate::stores::fullness::FillLimit;
 use crate::stores::pools::PoolPart;
 use crate::{Metadata, StoreRecord};
 use common::StoreId;
-use common::limits::has_space;
 
 /// The number of stores in a sample. An empty store among full ones wins each sample that contains it, so
 /// this must exceed the replicas of a chunk times `RECENT_FACTOR_MAX`, or that store would fill more slowly.
@@ -121,7 +121,8 @@ impl<'a> Search<'a, '_> {
     }
 
     fn add_if_it_fits(&mut self, id: StoreId, store: &'a StoreRecord) {
-        if has_space(store.register.capacity, store.register.used, self.request.chunk_bytes) {
+        if FillLimit::Ordinary.admits(store.register.capacity, store.register.used, self.request.chunk_bytes)
+        {
             self.candidates.push((id, store));
         }
     }
