@@ -1,6 +1,11 @@
 //! The behaviour of earlier state machine versions, where it differs by more than a simple condition. Each
 //! name ends with the last version that used it. This code never changes, because masters replay old entries.
 
+mod repairs;
+
+pub use repairs::repair_target_v13;
+pub(crate) use repairs::{begin_repair_v13, copy_v13, target_v13};
+
 use crate::Metadata;
 use common::wire::client_master::{Policy, WriteReport};
 use common::{Feature, FileId};
@@ -25,4 +30,22 @@ pub(crate) fn times_after_write_v9(mtime_ns: i64, ctime_ns: i64, at_ns: i64) -> 
 pub(crate) fn stamp_for_put_v14(state: &Metadata, last: FileId) -> Policy {
     let has_home = state.rules.has(Feature::PoliciesOfLinks) && !state.tree.is_directory(last);
     state.tree.policy_of(state.tree.home(last).filter(|_| has_home).unwrap_or(last))
+}
+
+/// The log time before which trash must be purged to relieve crowded stores. It covers at most `budget`
+/// entries, all older than `claimed_ns` (`report_cutoff_ns`). Used before `Feature::Ledger`, when trash
+/// can only be purged oldest first.
+pub fn trash_to_delete_early_v13(state: &Metadata, budget: usize, claimed_ns: u64) -> Option<u64> {
+    let mut wanted = state.stores.excess_bytes();
+    let mut before = None;
+    for (key, _) in state.trash.entries().iter().take(budget) {
+        if wanted == 0 || key.0 >= claimed_ns {
+            break;
+        }
+        before = Some(key.0 + 1);
+        if !state.is_extra_link(*key) {
+            wanted = wanted.saturating_sub(state.tree.subtree_totals(key.1).bytes);
+        }
+    }
+    before
 }

@@ -5,7 +5,7 @@ mod sample;
 
 use crate::stores::PLACEMENT_WEIGHT;
 use crate::stores::fullness::FillLimit;
-use crate::{Metadata, StoreRecord};
+use crate::{Metadata, StoreRecord, Stores};
 use common::{Feature, ServerId, StoreId};
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 /// rarely hits all replicas of a chunk (copysets; Cidon et al., USENIX ATC 2013).
 pub const SCATTER_WIDTH: usize = 16;
 /// A store counts as average if its use exceeds the average by at most this, in thousandths of its capacity.
-const AVERAGE_SLACK_PERMILLE: u64 = 5;
+pub(crate) const AVERAGE_SLACK_PERMILLE: u64 = 5;
 /// A store is avoided if its recent chunks exceed the average by this factor, and number more than two.
 const RECENT_FACTOR_MAX: u64 = 4;
 /// Up to this number of stores, placement compares all of them.
@@ -108,7 +108,7 @@ pub(crate) fn is_sampled(state: &Metadata) -> bool {
 pub(crate) fn place_within(state: &Metadata, request: &PlacementRequest, room: FillLimit) -> Vec<StoreId> {
     let stores = |is_drained: bool| {
         let all = state.all_stores().filter(move |(id, _)| state.stores.is_drained(*id) == is_drained);
-        all.filter(|(id, store)| can_take_chunk(state, *id, store, request, room))
+        all.filter(|(id, store)| can_take_chunk(&state.stores, *id, store, request, room))
     };
     let mut chosen = vec![];
     // Pools lack the full stores, whose reserves are rarely asked for.
@@ -162,57 +162,15 @@ fn choose_stores<'a>(
     }
 }
 
-/// The store that `Command::BeginRepair` chooses for one more replica beside `members`: preferably one with
-/// an old copy, even if it is busy; otherwise one that is not busy. It is never on the server of another
-/// replica, and if possible in a rack without any of the replicas that stay.
-pub(crate) fn place_replica(
-    state: &Metadata,
-    request: &PlacementRequest,
-    members: &[StoreId],
-    staying: &[StoreId],
-    old_copies: &[StoreId],
-    busy: &BTreeSet<StoreId>,
-) -> Option<StoreId> {
-    let of = |id: &StoreId| state.store(*id);
-    let servers: BTreeSet<ServerId> = members.iter().filter_map(of).map(|s| s.server).collect();
-    let racks: BTreeSet<&str> = staying.iter().filter_map(of).map(|s| s.register.rack.as_str()).collect();
-    let taken = |s: &StoreRecord| racks.contains(s.register.rack.as_str());
-    let free = |id: StoreId, s: &StoreRecord| {
-        can_take_chunk(state, id, s, request, FillLimit::Ordinary)
-            && !state.stores.is_drained(id)
-            && !servers.contains(&s.server)
-    };
-    let left = || state.all_stores().filter(|(id, s)| free(*id, s));
-    let other_rack = left().any(|(_, s)| !taken(s));
-    let allowed = left().filter(|(_, s)| !other_rack || !taken(s));
-    let allowed = allowed.filter(|(id, _)| old_copies.contains(id) || !busy.contains(id));
-    let (count, sum) = left().fold((0, 0), |(n, sum), (_, s)| (n + 1, sum + s.used_permille()));
-    let average = sum / u64::max(count, 1);
-    let score = |id: StoreId, store: &StoreRecord| {
-        let widens = staying.iter().any(|m| state.widens_scatter(*m, id));
-        let above = store.used_permille() > average + AVERAGE_SLACK_PERMILLE;
-        (
-            store.suspected,
-            !old_copies.contains(&id),
-            widens,
-            above,
-            store.recent_chunks(state.clock_ns),
-            store.used_permille(),
-            tie_breaker(request.salt, id),
-        )
-    };
-    allowed.min_by_key(|(id, s)| score(*id, s)).map(|(id, _)| id)
-}
-
-fn can_take_chunk(
-    state: &Metadata,
+pub(crate) fn can_take_chunk(
+    stores: &Stores,
     id: StoreId,
     store: &StoreRecord,
     request: &PlacementRequest,
     room: FillLimit,
 ) -> bool {
     let fits = room.admits(store.register.capacity, store.register.used, request.chunk_bytes);
-    store.session().is_some() && fits && state.stores.is_in_label(id, request.label)
+    store.session().is_some() && fits && stores.is_in_label(id, request.label)
 }
 
 pub(crate) fn tie_breaker(salt: u64, id: StoreId) -> u64 {

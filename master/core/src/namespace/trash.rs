@@ -257,7 +257,7 @@ impl Metadata {
 
     /// Whether an entry of the trash is only a name of a file that exists without it: the file has another
     /// name, or lost one later.
-    pub(super) fn is_extra_link(&self, key: TrashKey) -> bool {
+    pub(crate) fn is_extra_link(&self, key: TrashKey) -> bool {
         let (at, file) = key;
         self.tree.inodes().contains_key(&file)
             && (self.tree.link_count(file) > 0 || self.trash.last_trashed(file) > Some(at))
@@ -477,24 +477,6 @@ impl Metadata {
             || self.trash.entries.get_max().is_some_and(|(key, _)| key.0 > useless_until_ns)
             || self.unnamed.has_unrenewed_orphans(self.clock_ns)
             || self.removals.deletions_on(in_service).next().is_some()
-    }
-
-    /// The log time before which trash must be purged to relieve crowded stores. It covers at most `budget`
-    /// entries, all older than `claimed_ns` (`report_cutoff_ns`). Used before `Feature::Ledger`, when trash
-    /// can only be purged oldest first.
-    pub fn trash_to_delete_early(&self, budget: usize, claimed_ns: u64) -> Option<u64> {
-        let mut wanted = self.stores.excess_bytes();
-        let mut before = None;
-        for (key, _) in self.trash.entries.iter().take(budget) {
-            if wanted == 0 || key.0 >= claimed_ns {
-                break;
-            }
-            before = Some(key.0 + 1);
-            if !self.is_extra_link(*key) {
-                wanted = wanted.saturating_sub(self.tree.subtree_totals(key.1).bytes);
-            }
-        }
-        before
     }
 
     /// Deletes one inode of the trash. The entries of a directory are marked for deletion one by one first.

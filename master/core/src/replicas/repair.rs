@@ -3,12 +3,9 @@
 //! is the best place for the next replica, since it has the least to copy.
 
 use crate::chunks::index::ReplicaSetKey;
-use crate::chunks::placement::{PlacementRequest, place_replica};
 use crate::{Answer, Chunk, Metadata, require, require_rules};
-use common::limits::{COPIES_FROM_STORE_MAX, MIN_REPLICAS, REPLICATION_MAX};
 use common::wire::chunk_master::{RepairInstruction, StoreReply};
-use common::{ChunkHandle, Code, Epoch, Feature, Mutant, Refusal, StoreId};
-use std::collections::BTreeSet;
+use common::{ChunkHandle, Code, Epoch, Feature, Mutant, StoreId};
 
 /// Maximum number of chunks with a replica or strip that is marked to be replaced.
 const MARKED_MOVES_MAX: usize = 2;
@@ -62,62 +59,7 @@ impl Metadata {
         tree.and_then(|tree| self.stamp_of(tree, chunk.file).label.as_deref()).unwrap_or("")
     }
 
-    /// The store that `Command::BeginRepair` would give the next replica of a chunk, or why no attempt can
-    /// begin now. `salt` decides between equally good stores.
-    pub fn repair_target(&self, handle: ChunkHandle, epoch: Epoch, salt: u64) -> Answer<StoreId> {
-        let chunk = self.chunks.find(handle)?;
-        // Count only the replicas that stay. The others leave once enough of these are live.
-        let mut staying = self.staying_stores(handle, chunk);
-        let members = self.chunks.holders(chunk).replicas();
-        if self.is_frozen(chunk) {
-            staying.retain(|m| self.stores.is_up(*m));
-        }
-        let can_grow = (1..REPLICATION_MAX as usize).contains(&members.len());
-        let due = chunk.epoch == epoch && staying.len() < chunk.replication as usize && can_grow;
-        require(due && self.repair(handle).is_none(), Code::RepairVoid, handle)?;
-        let has_same_source =
-            |(h, _): &(ChunkHandle, _)| self.chunks.get(h).is_some_and(|c| c.primary == chunk.primary);
-        require(self.repairs().filter(has_same_source).count() < COPIES_FROM_STORE_MAX, Code::Busy, handle)?;
-        let label = if self.rules.has(Feature::Labels) { self.label_of(handle, chunk) } else { "" };
-        let old_copies: Vec<StoreId> = self.removals.old_copies_of(handle);
-        let busy = self.repairs.busy_targets();
-        let place = |label, busy: &BTreeSet<StoreId>| {
-            let request =
-                PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label, client_rack: "", salt };
-            place_replica(self, &request, members, &staying, &old_copies, busy)
-        };
-        // Ignore the label if none of its stores could take the replica, even after their current copies.
-        let label = if place(label, &BTreeSet::new()).is_none() { "" } else { label };
-        let target = place(label, &busy);
-        match target {
-            Some(target) if busy.contains(&target) || self.has_pending_removal(target, handle) => {
-                Err(Refusal::new(Code::Busy, target))
-            }
-            // Writes would wait for a suspected store, and the chunk has enough replicas without it.
-            Some(target)
-                if self.stores[&target].suspected
-                    && staying.len() >= MIN_REPLICAS.min(chunk.replication as usize) =>
-            {
-                Err(Refusal::new(Code::Doubted, target))
-            }
-            Some(target) => Ok(target),
-            None if busy.is_empty() => Err(Refusal::new(Code::NoServers, handle)),
-            None => Err(Refusal::new(Code::Busy, handle)),
-        }
-    }
-
-    pub(crate) fn begin_repair(
-        &mut self,
-        handle: ChunkHandle,
-        epoch: Epoch,
-        salt: u64,
-    ) -> Answer<StoreReply> {
-        let target = self.repair_target(handle, epoch, salt)?;
-        self.begin_attempt(handle, epoch, target);
-        Ok(StoreReply::Done)
-    }
-
-    fn begin_attempt(&mut self, handle: ChunkHandle, epoch: Epoch, target: StoreId) {
+    pub(crate) fn begin_attempt(&mut self, handle: ChunkHandle, epoch: Epoch, target: StoreId) {
         self.removals.add_old_copy(handle, target);
         self.repairs.begin(handle, target, epoch, self.clock_ns);
         self.stores.on_placed(target, self.clock_ns);
@@ -125,7 +67,7 @@ impl Metadata {
 
     /// Whether a store has yet to confirm the removal or deletion of its copy. Until then, it cannot begin a
     /// new copy of the chunk.
-    fn has_pending_removal(&self, store: StoreId, handle: ChunkHandle) -> bool {
+    pub(crate) fn has_pending_removal(&self, store: StoreId, handle: ChunkHandle) -> bool {
         self.removals.is_unconfirmed(store, handle) || self.removals.deletion_epoch(store, handle).is_some()
     }
 

@@ -6,6 +6,7 @@ use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{Mutation, Policy};
 use common::{Code, StoreId};
 use master_core::leader::{CorruptionReport, Judgement, ReplicaReport};
+use master_core::legacy::repair_target_v13;
 use master_core::{Command, Decision, FailureKind};
 use std::collections::BTreeSet;
 
@@ -197,7 +198,7 @@ fn a_corrupt_replica_that_must_not_leave_is_replaced_by_a_copy_of_another_one() 
     assert_eq!(found(&mut cluster, 25_000, &[]), Err(Code::Frozen), "it is being moved");
 
     // Now a new replica replaces the corrupt one.
-    let joined = cluster.state.repair_target(handle, epoch, 1).unwrap();
+    let joined = repair_target_v13(&cluster.state, handle, epoch, 1).unwrap();
     assert!(!before.members.contains(&joined));
     cluster.apply(Command::Copy { handle, epoch, target: joined, replaces: Some(corrupt) });
     let attempt = cluster.state.repair(handle).unwrap().attempt;

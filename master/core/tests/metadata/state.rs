@@ -4,6 +4,7 @@ use crate::driver::{CAPACITY, Driver, Queries, code, create, image, register};
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::{ExpectedKind, MasterReply, MasterRequest, Mutation, Owner, Policy, Quota};
 use common::*;
+use master_core::legacy::trash_to_delete_early_v13;
 use master_core::placement::{PlacementRequest, SCATTER_WIDTH, place};
 use master_core::{CROWDED_PER_MILLE, Command, ExpiryCutoffs, Metadata, Reply};
 use rand::rngs::StdRng;
@@ -656,7 +657,7 @@ fn a_full_store_makes_the_oldest_trash_go() {
             only: ExpectedKind::Anything,
         });
     }
-    assert_eq!(d.state.trash_to_delete_early(10, u64::MAX), None, "the disks are empty");
+    assert_eq!(trash_to_delete_early_v13(&d.state, 10, u64::MAX), None, "the disks are empty");
     // The store has 150 MiB too much, so two files have to go.
     let used = CAPACITY / 1000 * CROWDED_PER_MILLE + (150 << 20);
     let first = d.state.all_stores().next().unwrap().0;
@@ -668,10 +669,10 @@ fn a_full_store_makes_the_oldest_trash_go() {
             .map(|t| String::from_utf8(t.path).unwrap())
             .collect()
     };
-    let trash_ns = d.state.trash_to_delete_early(1, u64::MAX).unwrap();
+    let trash_ns = trash_to_delete_early_v13(&d.state, 1, u64::MAX).unwrap();
     d.apply(Command::Expire { before: ExpiryCutoffs { trash_ns, ..Default::default() }, budget: 10 });
     assert_eq!(names(&d), ["/1", "/2", "/3", "/4"], "the budget allows one file");
-    let trash_ns = d.state.trash_to_delete_early(10, u64::MAX).unwrap();
+    let trash_ns = trash_to_delete_early_v13(&d.state, 10, u64::MAX).unwrap();
     d.apply(Command::Expire { before: ExpiryCutoffs { trash_ns, ..Default::default() }, budget: 10 });
     assert_eq!(names(&d), ["/3", "/4"]);
     assert!(d.state.has_reclaimable_space(), "there is trash");

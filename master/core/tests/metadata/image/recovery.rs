@@ -8,6 +8,7 @@ use common::wire::delegation::DelegationRequest;
 use common::wire::objects::lifecycle::{LifecycleRule, SetLifecycle};
 use common::wire::objects::{BucketRef, ObjectReply};
 use common::{ChunkHandle, ClientId, Code, Epoch, FileId, LockRange, Lockable, StoreId};
+use master_core::legacy::repair_target_v13;
 use master_core::recovery::{LOST_FOUND, RecoveryReport, StoreSurvey};
 use master_core::{Command, ExpiryCutoffs, Metadata, Reply};
 use std::collections::BTreeMap;
@@ -34,7 +35,7 @@ fn chunks(state: &Metadata) -> BTreeMap<ChunkHandle, ChunkConfig> {
 
 /// Begins to add a replica, if the chunk lacks one and a store can take it.
 fn begin_copy(d: &mut Driver, handle: ChunkHandle, epoch: Epoch) {
-    if let Ok(target) = d.state.repair_target(handle, epoch, d.log.len() as u64) {
+    if let Ok(target) = repair_target_v13(&d.state, handle, epoch, d.log.len() as u64) {
         let reply = d.apply(Command::Copy { handle, epoch, target, replaces: None });
         assert_eq!(reply, Reply::Store(StoreReply::Done));
     }
