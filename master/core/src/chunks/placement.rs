@@ -1,6 +1,14 @@
-//! Chooses the stores of new chunks and replicas: a pure function of the stores, the policy, the client and a
-//! random number. All replicas of a chunk are on different servers, and in different racks if possible.
+//! The one owner of placement. All replicas of a chunk are on different servers, and in different racks if
+//! possible. `racks` has the limits for a rack, and `fullness` says whether a store has space.
+//!
+//! Stores are ranked in two places, on purpose:
+//!
+//! - Here for a new chunk, as a pure function of the stores, the policy, the client and a random number. This
+//!   runs in `apply`, so any change needs a new state machine version.
+//! - In `planner::targets` for an existing chunk. That ranking needs what only the leader knows, such as dead
+//!   stores and recent transfers. It may change freely, because the log entry names the chosen stores.
 
+pub(crate) mod racks;
 mod sample;
 
 use crate::stores::PLACEMENT_WEIGHT;

@@ -1,14 +1,15 @@
-//! Chooses the stores of a chunk that changes its form, from replicas to strips or back. All strips of a
-//! chunk are on different servers. If there are several racks, none gets more strips than may be lost.
+//! Says what stores a chunk needs to change its form, from replicas to strips or back, and asks `targets` for
+//! them. All strips of a chunk are on different servers. If there are several racks, none gets more strips
+//! than may be lost.
 //!
 //! The choice depends on the chunk's present stores, not on chance. So the chunks of one replica set get the
 //! same stores, there are few lists of strips, and the simultaneous loss of any three stores rarely hits one
 //! of them.
 
-use super::targets::{Purpose, REBUILDS_PER_STORE_MAX};
+use super::targets::{CandidateStores, Purpose, REBUILDS_PER_STORE_MAX};
 use super::view::{Fit, Store};
 use super::{BlockReason, ChunkPlanner, Planner, Step};
-use crate::chunks::placement::tie_breaker;
+use crate::chunks::placement::racks::strips_per_rack_max;
 use crate::stores::fullness::FillLimit;
 use common::limits::MIN_REPLICAS;
 use common::{ChunkHandle, ErasureCode, Mutant, StoreId};
@@ -25,47 +26,6 @@ pub(crate) enum StoreShortage {
     Busy,
 }
 
-/// The stores that may have space for a replica or strip, best first.
-struct CandidateStores<'a>(Vec<(StoreId, &'a Store, Fit)>);
-
-impl<'a> CandidateStores<'a> {
-    fn new(case: ChunkPlanner<'a>, salt: u64, fit: impl Fn(&Store) -> Fit) -> CandidateStores<'a> {
-        let is_able = |(id, store): &(StoreId, &Store)| {
-            store.is_in_service() && store.supports_strips && case.is_in_label(*id)
-        };
-        let strip_capable = case.stores.all().filter(is_able).map(|(id, store)| (id, store, fit(store)));
-        let mut stores: Vec<_> = strip_capable.filter(|(.., fit)| *fit != Fit::No).collect();
-        stores.sort_by_key(|(id, store, fit)| {
-            (store.is_suspected, *fit, case.stores.is_above_average(store), tie_breaker(salt, *id))
-        });
-        CandidateStores(stores)
-    }
-
-    /// Chooses up to `count` stores on distinct servers. `rack_limits` are limits on the stores per rack,
-    /// tried in order until enough are chosen.
-    fn choose(&self, count: usize, rack_limits: impl IntoIterator<Item = usize>) -> CandidateStores<'a> {
-        let mut chosen: Vec<(StoreId, &Store, Fit)> = vec![];
-        for rack_max in rack_limits {
-            for candidate @ (_, store, _) in &self.0 {
-                let in_rack = chosen.iter().filter(|(_, other, _)| other.rack == store.rack).count();
-                let is_alone = chosen.iter().all(|(_, other, _)| other.server != store.server);
-                if chosen.len() < count && in_rack < rack_max && is_alone {
-                    chosen.push(*candidate);
-                }
-            }
-        }
-        CandidateStores(chosen)
-    }
-
-    /// The candidates' ids, if all of them have space and are idle.
-    fn ids_if_ready(self, is_idle: impl Fn(&Store) -> bool) -> Result<Vec<StoreId>, StoreShortage> {
-        let ready = |(id, store, fit)| {
-            if fit == Fit::Yes && is_idle(store) { Ok(id) } else { Err(StoreShortage::Busy) }
-        };
-        self.0.into_iter().map(ready).collect()
-    }
-}
-
 impl Planner<'_> {
     /// The stores for the strips of a chunk that has replicas. Strips free more space than they take, so they
     /// may use the reserve of the stores if they must.
@@ -77,17 +37,16 @@ impl Planner<'_> {
         let case = self.for_chunk(handle).expect("the chunk exists");
         let bytes = code.strip_bytes(case.chunk.length as u32).into();
         let count = code.strips();
-        // Replicas in two racks survive the loss of one, so strips must do that, too.
-        let rack_max = if self.stores.racks_in_use(case.label) > 1 { code.parity() } else { count };
+        let rack_max = strips_per_rack_max(code, self.stores.racks_in_use(case.label));
         let mut lack = StoreShortage::Servers;
         for fill in [FillLimit::Ordinary, FillLimit::Reserve] {
             let fit = |store: &Store| if store.is_suspected { Fit::No } else { store.fit(bytes, fill) };
             let candidates = CandidateStores::new(case, case.chunk.replica_set.into(), fit);
             let chosen = candidates.choose(count, [rack_max]);
-            if chosen.0.len() == count {
+            if chosen.count() == count {
                 return chosen.ids_if_ready(|_| true);
             }
-            if candidates.choose(count, [count]).0.len() == count {
+            if candidates.choose(count, [count]).count() == count {
                 lack = StoreShortage::Racks;
             }
         }
@@ -146,11 +105,11 @@ pub(super) fn choose_replica_stores(
     let chosen = CandidateStores::new(case, salt, |store| store.fit(coding.length.into(), fill))
         .choose(want, 1..=want);
     let is_optional = fill == FillLimit::Uncrowded && !Mutant::DecodedThin.on();
-    if chosen.0.len() < want.min(if is_optional { case.holders.full_redundancy() } else { MIN_REPLICAS }) {
+    if chosen.count() < want.min(if is_optional { case.holders.full_redundancy() } else { MIN_REPLICAS }) {
         return Err(StoreShortage::Servers);
     }
     let can_survive_rack = want > 1 && case.stores.racks_in_use(case.label) > 1;
-    let share_rack = chosen.0.iter().all(|(_, store, _)| store.rack == chosen.0[0].1.rack);
+    let share_rack = chosen.are_in_one_rack();
     if is_optional && can_survive_rack && share_rack && case.spread(case.members()).fatal_rack_losses > 1 {
         return Err(StoreShortage::Racks);
     }

@@ -1,9 +1,9 @@
 //! Finds chunks with flaws. Urgent flaws are found per replica set, of which there are far fewer than chunks.
 //! Other flaws depend on each chunk's label and length, and need a slow walk over all chunks.
 
-use super::spread::copies_per_rack_max;
 use super::{Flaw, Plan, Planner, Spread, flaws_of_set};
 use crate::chunks::index::ReplicaSetKey;
+use crate::chunks::placement::racks::copies_per_rack_max;
 use common::ChunkHandle;
 use std::cmp::Reverse;
 

@@ -2,6 +2,7 @@
 
 use super::view::Store;
 use crate::ChunkStores;
+use crate::chunks::placement::racks::copies_per_rack_max;
 use common::erasure::STRIPS_MAX;
 use std::cmp::Reverse;
 
@@ -64,11 +65,6 @@ impl Spread {
         self.fatal_server_losses >= other.fatal_server_losses
             && self.fatal_rack_losses >= other.fatal_rack_losses
     }
-}
-
-/// The most replicas or strips of a chunk that a rack should have.
-pub(super) fn copies_per_rack_max(holders: ChunkStores) -> usize {
-    if let ChunkStores::Strips { code, .. } = holders { code.parity() } else { 1 }
 }
 
 /// Counts a chunk's stores per server or per rack. Uses fixed arrays, because each plan builds many counts.

@@ -1,5 +1,8 @@
-//! Chooses the target store for a replica or strip, and the store that the target replaces.
+//! The leader's half of `placement`, and the only code that ranks target stores for an existing chunk.
+//! `TargetSearch` finds one store, and the replica or strip that it replaces. `CandidateStores` finds all
+//! stores at once, for a chunk that changes its form and so keeps none of its replicas or strips.
 
+use super::forms::StoreShortage;
 use super::spread::{Crowding, Spread};
 use super::view::{Fit, REBALANCE_GAP_PPM, SIMILAR_USAGE_PPM, Store};
 use super::{BlockReason, ChunkPlanner, Step};
@@ -307,5 +310,61 @@ impl<'a> TargetSearch<'a> {
             }
             false => Ok(Step::Copy { target, replaces: leaves }),
         }
+    }
+}
+
+/// The stores that may have space for a replica or strip, best first.
+pub(super) struct CandidateStores<'a>(Vec<(StoreId, &'a Store, Fit)>);
+
+impl<'a> CandidateStores<'a> {
+    pub(super) fn new(case: ChunkPlanner<'a>, salt: u64, fit: impl Fn(&Store) -> Fit) -> CandidateStores<'a> {
+        let is_able = |(id, store): &(StoreId, &Store)| {
+            store.is_in_service() && store.supports_strips && case.is_in_label(*id)
+        };
+        let strip_capable = case.stores.all().filter(is_able).map(|(id, store)| (id, store, fit(store)));
+        let mut stores: Vec<_> = strip_capable.filter(|(.., fit)| *fit != Fit::No).collect();
+        stores.sort_by_key(|(id, store, fit)| {
+            (store.is_suspected, *fit, case.stores.is_above_average(store), tie_breaker(salt, *id))
+        });
+        CandidateStores(stores)
+    }
+
+    /// Chooses up to `count` stores on distinct servers. `rack_limits` are limits on the stores per rack,
+    /// tried in order until enough are chosen.
+    pub(super) fn choose(
+        &self,
+        count: usize,
+        rack_limits: impl IntoIterator<Item = usize>,
+    ) -> CandidateStores<'a> {
+        let mut chosen: Vec<(StoreId, &Store, Fit)> = vec![];
+        for rack_max in rack_limits {
+            for candidate @ (_, store, _) in &self.0 {
+                let in_rack = chosen.iter().filter(|(_, other, _)| other.rack == store.rack).count();
+                let is_alone = chosen.iter().all(|(_, other, _)| other.server != store.server);
+                if chosen.len() < count && in_rack < rack_max && is_alone {
+                    chosen.push(*candidate);
+                }
+            }
+        }
+        CandidateStores(chosen)
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn are_in_one_rack(&self) -> bool {
+        self.0.iter().all(|(_, store, _)| store.rack == self.0[0].1.rack)
+    }
+
+    /// The candidates' ids, if all of them have space and are idle.
+    pub(super) fn ids_if_ready(
+        self,
+        is_idle: impl Fn(&Store) -> bool,
+    ) -> Result<Vec<StoreId>, StoreShortage> {
+        let ready = |(id, store, fit)| {
+            if fit == Fit::Yes && is_idle(store) { Ok(id) } else { Err(StoreShortage::Busy) }
+        };
+        self.0.into_iter().map(ready).collect()
     }
 }
