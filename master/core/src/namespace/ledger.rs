@@ -18,6 +18,7 @@
 pub(crate) mod accounts;
 pub(crate) mod books;
 pub(crate) mod crowded;
+pub(crate) mod freed;
 pub(crate) mod reclaim;
 
 use crate::Metadata;

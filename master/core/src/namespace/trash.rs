@@ -1,5 +1,6 @@
 //! The trash, and the deletion of everything that has expired, in bounded steps.
 
+use crate::namespace::ledger::freed::trash_may_free_more;
 use crate::namespace::unnamed::UnnamedReason;
 use crate::tree::inode::{Body, NO_PARENT};
 use crate::tree::totals::Totals;
@@ -473,8 +474,7 @@ impl Metadata {
     /// (`ReclaimFinding::exhausted_until_ns`).
     pub fn has_reclaimable_space_after(&self, useless_until_ns: u64) -> bool {
         let in_service = self.stores.keys().copied().filter(|id| self.stores.is_up(*id));
-        self.trash.entries.get_min().is_some_and(|(key, _)| key.0 == 0)
-            || self.trash.entries.get_max().is_some_and(|(key, _)| key.0 > useless_until_ns)
+        trash_may_free_more(&self.trash, useless_until_ns)
             || self.unnamed.has_unrenewed_orphans(self.clock_ns)
             || self.removals.deletions_on(in_service).next().is_some()
     }

@@ -1,6 +1,7 @@
 //! How much more a directory or a file can take, within its quotas and on the stores that it uses.
 
 use super::admission::QuotaDemand;
+use crate::namespace::ledger::freed::trash_may_free;
 use crate::tree::inode::FileBody;
 use crate::tree::totals::Totals;
 use crate::{Answer, Metadata, require};
@@ -13,8 +14,6 @@ use std::ops::Range;
 const FREE_QUOTA_DIVISOR: u64 = 64;
 /// Chunks that are shortened for a quota have a multiple of this length, in bytes.
 const SHORT_CHUNK_UNIT: u64 = 64 * 1024;
-/// A trash with more entries than this is not added up for a request.
-const SUMMED_TRASH_ENTRIES_MAX: usize = 10_000;
 
 impl Metadata {
     /// The length up to which the last chunk of a file may grow, as reported to its writers. Within a chunk,
@@ -94,19 +93,9 @@ impl Metadata {
         let policy = self.stamp_of(&self.tree, id);
         let Space { total, free } = self.stores.space_for(self.stores.replicas_for(policy), policy);
         let about = format_args!("{id} needs {needed} bytes, and {free} are free");
-        let fits = needed <= free || needed <= total && self.trash_may_free(needed - free);
+        let fits =
+            needed <= free || needed <= total && trash_may_free(&self.trash, &self.tree, needed - free);
         // While too few servers are up, their space is not known.
         require(fits || total == 0, Code::DiskFull, about)
-    }
-
-    /// Whether the trash may hold at least this many bytes, which would be freed for a writer.
-    fn trash_may_free(&self, bytes: u64) -> bool {
-        let deleted = self
-            .trash
-            .files()
-            .take(SUMMED_TRASH_ENTRIES_MAX)
-            .filter(|id| self.tree.inodes().contains_key(id));
-        self.trash_count() > SUMMED_TRASH_ENTRIES_MAX as u64
-            || deleted.map(|id| self.tree.subtree_totals(id).bytes).sum::<u128>() >= bytes.into()
     }
 }
