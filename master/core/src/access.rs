@@ -464,7 +464,8 @@ impl Metadata {
                 self.access.authorities.insert(0, authority.clone());
                 // An attacker who has read the old authority's key has read the capability secrets, too.
                 self.access.secrets.clear();
-                (self.access.renewed_members, self.access.old_master_keys) = Default::default();
+                self.access.renewed_members = Default::default();
+                self.access.old_master_keys = Default::default();
                 MasterReply::Done
             }
             AccessCommand::FinishRotation => {

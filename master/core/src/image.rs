@@ -530,8 +530,9 @@ impl Metadata {
                 Part::StorePositions(list) => stores.log_positions.extend(list),
                 Part::Access(version, authorities, next_client) => {
                     let access = &mut state.access;
-                    (access.version, access.authorities, access.next_client) =
-                        (version, authorities, next_client);
+                    access.version = version;
+                    access.authorities = authorities;
+                    access.next_client = next_client;
                 }
                 Part::CertifiedMasters(list) => state.access.masters.extend(list),
                 Part::UsedMasterIds(list) => state.access.used_master_ids.extend(list),
@@ -539,7 +540,8 @@ impl Metadata {
                 Part::CertifiedClients(list) => state.access.clients.extend(list),
                 Part::JoinTokens(list) => state.access.tokens.extend(list),
                 Part::Security(is_permissive, secrets) => {
-                    (state.access.is_permissive, state.access.secrets) = (is_permissive, secrets);
+                    state.access.is_permissive = is_permissive;
+                    state.access.secrets = secrets;
                 }
                 Part::RemovedServers(list) => state.access.removed_servers.extend(list),
                 Part::OrphanRoots(list) => state.orphan_roots.extend(list),
@@ -571,10 +573,12 @@ impl Metadata {
         if !has_head || !sound || !state.tree.inodes().contains_key(&FileId::ROOT) {
             return Err(Code::BadBody);
         }
-        (state.chunks, state.stores) =
-            (Chunks::restore(chunks).ok_or(Code::BadBody)?, Stores::restore(stores));
-        (state.repairs, state.snapshots) = (RepairAttempts::restore(repairs), Snapshots::restore(snapshots));
-        (state.removals, state.locks) = (Removals::restore(removals), Locks::restore(locks));
+        state.chunks = Chunks::restore(chunks).ok_or(Code::BadBody)?;
+        state.stores = Stores::restore(stores);
+        state.repairs = RepairAttempts::restore(repairs);
+        state.snapshots = Snapshots::restore(snapshots);
+        state.removals = Removals::restore(removals);
+        state.locks = Locks::restore(locks);
         state.recent_changes = RecentChanges::from(state.clock_ns);
         state.tree.rebuild_indexes();
         state.settle_ledger();

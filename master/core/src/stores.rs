@@ -277,7 +277,8 @@ impl Stores {
         self.pools.clear();
         for (id, capacity, used) in stores {
             if let Some(store) = self.tables.records.get_mut(id) {
-                (store.register.capacity, store.register.used) = (*capacity, *used);
+                store.register.capacity = *capacity;
+                store.register.used = *used;
             }
         }
         Ok(StoreReply::Done)
@@ -286,8 +287,8 @@ impl Stores {
     /// Counts a replica that was placed on a store.
     pub(crate) fn on_placed(&mut self, id: StoreId, clock_ns: u64) {
         let store = self.tables.records.get_mut(&id).expect("it was just chosen");
-        (store.recent_chunks, store.last_placed_ns) =
-            (store.recent_chunks(clock_ns).saturating_add(PLACEMENT_WEIGHT), clock_ns);
+        store.recent_chunks = store.recent_chunks(clock_ns).saturating_add(PLACEMENT_WEIGHT);
+        store.last_placed_ns = clock_ns;
     }
 
     /// Whether a store can pass to another chunkserver: not while it has a lease, because the new process may

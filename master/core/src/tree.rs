@@ -121,7 +121,8 @@ impl Tree {
         let mut at = self.walk(route.from, &[], path)?;
         for name in route.names {
             let Some(child) = self.child(at, name) else { break };
-            (above, at) = (Some(at), child);
+            above = Some(at);
+            at = child;
         }
         Ok((above, at))
     }
@@ -343,7 +344,10 @@ impl Tree {
     pub fn touch(&mut self, id: FileId, mtime_ns: i64, now: i64) {
         self.on_data_changed(id);
         self.keep_atime(id);
-        self.change(id, |inode| (inode.mtime_ns, inode.ctime_ns) = (mtime_ns, now));
+        self.change(id, |inode| {
+            inode.mtime_ns = mtime_ns;
+            inode.ctime_ns = now;
+        });
     }
 
     /// Call this before changing the modification time. An access time that is only implied by

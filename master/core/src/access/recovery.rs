@@ -36,7 +36,8 @@ impl Metadata {
         for who in servers.chain(clients).collect::<Vec<_>>() {
             self.remove_member(who);
         }
-        (self.access.authorities, self.access.renewed_members) = (vec![new], SmallMap::new());
+        self.access.authorities = vec![new];
+        self.access.renewed_members = SmallMap::new();
     }
 
     /// Trusts these authorities alone. Their private keys are lost, unless the state has them.
@@ -52,7 +53,8 @@ impl Metadata {
     /// no member trusts a lost master.
     pub fn recover_masters(&mut self, master: RecoveredMaster, new: Option<AuthorityKey>) {
         let RecoveredMaster { id, key, certified_as: shown_as } = master;
-        (self.access.masters, self.access.tokens) = (SmallMap::new(), SmallMap::new());
+        self.access.masters = SmallMap::new();
+        self.access.tokens = SmallMap::new();
         self.access.put_master(id, MemberRecord { key, name: String::new() });
         // The lost master's identity stays valid until the end of the rotation, which gives the new master
         // its own key.

@@ -620,8 +620,8 @@ impl Metadata {
             }
             None => {
                 let config = copies.config.as_ref().expect("it has replicas");
-                (chunk.primary, chunk.replica_set) =
-                    (choose_primary(&members, config.primary), self.chunks.intern_set(members));
+                chunk.primary = choose_primary(&members, config.primary);
+                chunk.replica_set = self.chunks.intern_set(members);
                 self.chunks.put(handle, chunk);
                 config.sealed
             }

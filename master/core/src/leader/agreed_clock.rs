@@ -57,7 +57,8 @@ pub struct AgreedClock {
 
 impl AgreedClock {
     pub fn begin_round(&mut self, now: Time, voters: BTreeSet<u64>) {
-        (self.voters, self.round_began) = (voters, now);
+        self.voters = voters;
+        self.round_began = now;
         self.answers.clear();
     }
 
@@ -78,7 +79,8 @@ impl AgreedClock {
             self.jumped_at = Some(now);
         }
         self.offset_ns = Some(if step_ns < JITTER_NS_MAX { median.max(before) } else { median });
-        (self.agreed_at, self.disputed_since) = (Some(now), None);
+        self.agreed_at = Some(now);
+        self.disputed_since = None;
     }
 
     /// Ends a round. It is urgent if a log entry waits for it. After a long wait, even a minority gives a time.

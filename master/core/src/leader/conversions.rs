@@ -176,8 +176,9 @@ pub struct Conversions {
 impl Conversions {
     /// Begins a round with the stores' capabilities and the jobs that have failed since the last round.
     pub fn on_store_observations(&mut self, now: Time, state: &Metadata, observed: StoreObservations) {
-        (self.stores.strip_capable, self.stores_without_trim, self.round_chunks_left) =
-            (observed.strip_capable, observed.stores_without_trim, ROUND_CHUNKS_MAX);
+        self.stores.strip_capable = observed.strip_capable;
+        self.stores_without_trim = observed.stores_without_trim;
+        self.round_chunks_left = ROUND_CHUNKS_MAX;
         self.traffic.observe(now, state);
         for handle in state.jobs.keys() {
             self.last_jobs.entry(*handle).or_default().seen_at = now;
@@ -261,7 +262,8 @@ impl Conversions {
                 self.queue.insert(handle);
             }
             let (chunks, bytes) = self.waiting_this_pass.entry(wait.unwrap_or_else(|wait| wait)).or_default();
-            (*chunks, *bytes) = (*chunks + 1, *bytes + chunk.length);
+            *chunks += 1;
+            *bytes += chunk.length;
         }
         self.searched_at = Some(now);
         if examined < SEARCHED_CHUNKS_MAX {
@@ -355,7 +357,8 @@ impl Conversions {
         {
             let handle = *self.queue.range(self.last_dequeued..).next().or(self.queue.first())?;
             self.queue.remove(&handle);
-            (self.last_dequeued, self.round_chunks_left) = (handle, self.round_chunks_left - 1);
+            self.last_dequeued = handle;
+            self.round_chunks_left -= 1;
             let Some(chunk) = state.chunk(handle).filter(|_| !state.jobs.contains_key(&handle)) else {
                 continue;
             };

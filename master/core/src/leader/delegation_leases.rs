@@ -110,7 +110,8 @@ impl DelegationLeases {
         if let Some(lease) = self.leases.get_mut(&holder) {
             lease.recalled.retain(|directory, _| has(*directory));
             if lease.recalled.is_empty() {
-                (lease.recalls_sent_at, lease.recalls_all) = (None, false);
+                lease.recalls_sent_at = None;
+                lease.recalls_all = false;
             }
         }
     }

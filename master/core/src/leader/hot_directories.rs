@@ -52,7 +52,8 @@ impl HotDirectories {
         }
         let heat = self.directories.entry(directory).or_default();
         if now.since(heat.window_start) > INVALIDATION_WINDOW {
-            (heat.invalidations, heat.window_start) = (0, now);
+            heat.invalidations = 0;
+            heat.window_start = now;
         }
         heat.invalidations = heat.invalidations.saturating_add(invalidations);
         if heat.invalidations >= self.invalidations_max && heat.hot_until <= now {

@@ -226,7 +226,8 @@ impl Repairs {
         self.enqueue_blocked(state);
         if dead != self.stores.known.dead {
             // Restart the search, since other chunks may be more urgent now.
-            (self.cursor, self.empty_search_at) = (RepairCursor::default(), None);
+            self.cursor = RepairCursor::default();
+            self.empty_search_at = None;
             self.stores.known.dead = dead;
         }
         if self.empty_search_at.is_none_or(|at| now.since(at) >= self.times.search_every) {

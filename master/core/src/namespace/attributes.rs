@@ -104,7 +104,8 @@ impl Metadata {
         self.tree.set_times(id, SetTime::At(new.atime_ns), SetTime::At(new.mtime_ns), now);
         self.tree.set_tag(id, new.tag);
         self.tree.change(id, |inode| {
-            (inode.uid, inode.gid) = (new.uid, new.gid);
+            inode.uid = new.uid;
+            inode.gid = new.gid;
             inode.set_mode(new.mode);
             inode.on_change(now);
             inode.set_origin(match new.has_key {

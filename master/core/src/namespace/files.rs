@@ -188,7 +188,8 @@ impl Metadata {
             self.copy_attributes(file, old, owner);
             self.raise_replication(file, self.replication_floor(old));
             if let Some(other) = self.other_name_with_trash(parent, &names) {
-                (last, last_path) = (other.clone(), entry_path(other.0, &other.1));
+                last = other.clone();
+                last_path = entry_path(other.0, &other.1);
             }
             for (dir, other) in names.iter().filter(|other| **other != last) {
                 self.tree.unlink(*dir, other, now);
@@ -253,7 +254,8 @@ impl Metadata {
         let mode = self.tree.inodes()[&old].mode();
         let mode = if writer.uid == 0 { mode } else { mode & !SET_ID_BITS };
         self.tree.change(file, |inode| {
-            (inode.uid, inode.gid) = (uid, gid);
+            inode.uid = uid;
+            inode.gid = gid;
             inode.set_mode(mode);
         });
         if let Some(xattrs) = self.tree.extras().get(&old).map(|extra| extra.xattrs.clone()) {
@@ -287,7 +289,8 @@ impl Metadata {
                         self.set_length(last.handle, length, true);
                     } else {
                         declared = Some((last.handle, length));
-                        (minus, plus) = (Totals::of_bytes(last.length), Totals::of_bytes(length + 1));
+                        minus = Totals::of_bytes(last.length);
+                        plus = Totals::of_bytes(length + 1);
                     }
                 }
                 _ => require_sealed(chunk.sealed)?,

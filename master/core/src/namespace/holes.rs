@@ -56,7 +56,10 @@ impl Metadata {
         self.tree.put_inode(id, inode);
         self.clear_object_metadata_if_tagged(id);
         self.tree.on_data_changed(id);
-        self.chunks.change(handle, |chunk| (chunk.length, chunk.sealed) = (to - from, true));
+        self.chunks.change(handle, |chunk| {
+            chunk.length = to - from;
+            chunk.sealed = true;
+        });
         let index = index + usize::from(from > start);
         Ok(MasterReply::Chunk(self.chunk_info(id, index)?))
     }

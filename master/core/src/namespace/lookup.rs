@@ -66,7 +66,8 @@ impl Metadata {
                 }
             }
             Body::Directory { entries, directories } => {
-                (attr.kind, attr.count) = (FileKind::Directory, *entries);
+                attr.kind = FileKind::Directory;
+                attr.count = *entries;
                 let is_removed = self.rules.has(Feature::RemovedDirectoryLinks)
                     && inode.parent == NO_PARENT
                     && inner != ROOT;
@@ -77,7 +78,10 @@ impl Metadata {
                 attr.length = target.len() as u64;
                 attr.target = target.to_vec();
             }
-            Body::Special { kind, device } => (attr.kind, attr.device) = (*kind, *device),
+            Body::Special { kind, device } => {
+                attr.kind = *kind;
+                attr.device = *device;
+            }
         }
         attr
     }

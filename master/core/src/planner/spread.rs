@@ -78,7 +78,8 @@ struct DomainCounts {
 impl DomainCounts {
     fn add(&mut self, name: u32) {
         let at = self.domain_ids[..self.count].iter().position(|known| *known == name).unwrap_or(self.count);
-        (self.domain_ids[at], self.count) = (name, self.count.max(at + 1));
+        self.domain_ids[at] = name;
+        self.count = self.count.max(at + 1);
         self.sizes[at] += 1;
     }
 

@@ -130,7 +130,8 @@ impl Snapshots {
     /// Gives a received snapshot the name and the time of its original.
     pub fn rename(&mut self, number: u64, name: &[u8], taken_ns: i64) {
         let head = &mut self.tables.snapshots.get_mut(&number).expect("the caller found it").head;
-        (head.name, head.taken_ns) = (name.to_vec(), taken_ns);
+        head.name = name.to_vec();
+        head.taken_ns = taken_ns;
     }
 
     pub fn remove(&mut self, number: u64) {
@@ -140,7 +141,8 @@ impl Snapshots {
     /// Forgets all unfinished forks, and skips this many numbers of snapshots.
     pub fn begin_generation(&mut self, skipped: u64) {
         self.tables.next_snapshot += skipped;
-        (self.tables.pending_forks, self.tables.fork_stores) = Default::default();
+        self.tables.pending_forks = Default::default();
+        self.tables.fork_stores = Default::default();
     }
 
     pub fn find(&self, root: FileId, name: &[u8]) -> Option<u64> {

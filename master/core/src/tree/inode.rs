@@ -319,7 +319,8 @@ impl Inode {
     /// new directory the bit as well.
     pub(crate) fn with_owner(mut self, owner: Owner, parent: &Inode) -> Inode {
         const SET_GROUP_ID: u16 = 0o2000;
-        (self.uid, self.gid) = (owner.uid, owner.gid);
+        self.uid = owner.uid;
+        self.gid = owner.gid;
         if parent.mode & SET_GROUP_ID != 0 {
             self.gid = parent.gid;
             if matches!(self.body, Body::Directory { .. }) {

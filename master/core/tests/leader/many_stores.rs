@@ -140,7 +140,8 @@ fn no_other_store_loses_its_lease_when_a_rack_dies_and_returns() {
             for (store, _) in cluster.leader.leases.expired(now, &cluster.state) {
                 assert!(store.0 <= RACK_STORES && now < returns_at, "the lease of {store} has expired");
                 cluster.down(store);
-                (now, expired) = (now + Span(ENTRY_NS), expired + 1);
+                now = now + Span(ENTRY_NS);
+                expired += 1;
             }
             next_check = now + Span::from_ms(200);
         }
@@ -151,7 +152,8 @@ fn no_other_store_loses_its_lease_when_a_rack_dies_and_returns() {
         if cluster.state.stores().session_of(store).is_none() {
             cluster.register(store, 2);
             now = now + Span(ENTRY_NS);
-            (cursors[at], held_until[at]) = (TableCursor::default(), now + Span::from_ms(SESSION_HELD_MS));
+            cursors[at] = TableCursor::default();
+            held_until[at] = now + Span::from_ms(SESSION_HELD_MS);
             arrivals.insert((now, n));
             continue;
         }

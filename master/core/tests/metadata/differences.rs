@@ -81,7 +81,8 @@ impl Model {
                         inode.is_new || inode.has_new_data == (*writes != goal.inodes[&file].1),
                         "{path}"
                     );
-                    (*owner, *writes) = (inode.attributes.uid, goal.inodes[&file].1);
+                    *owner = inode.attributes.uid;
+                    *writes = goal.inodes[&file].1;
                 }
             }
         }

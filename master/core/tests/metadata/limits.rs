@@ -121,7 +121,8 @@ fn shorten(mut steps: Vec<Step>, mut failure: Failure) -> (Vec<Step>, Failure) {
             match repeat(&mut fewer, true) {
                 Err(now) if kind(&now.about) == kind(&failure.about) => {
                     fewer.truncate(now.at + 1);
-                    (steps, failure) = (fewer, now);
+                    steps = fewer;
+                    failure = now;
                 }
                 _ => at += size,
             }
@@ -364,9 +365,10 @@ impl Run {
             // Of two paths to the same name, a refusal can name either.
             Ok(MasterReply::Refused { about, .. }) | Err(Refusal { about, .. }) => about.clear(),
             // Other snapshots can need the same chunks.
-            Ok(MasterReply::Snapshots(all)) => {
-                all.iter_mut().for_each(|one| (one.chunks, one.bytes) = (0, 0))
-            }
+            Ok(MasterReply::Snapshots(all)) => all.iter_mut().for_each(|one| {
+                one.chunks = 0;
+                one.bytes = 0;
+            }),
             _ => {}
         }
         answer

@@ -76,10 +76,12 @@ impl Model {
         self.next += 1;
         let mut held = self.live[path].expect("a file");
         let mut chunk = self.chunks[&handle];
-        (held.bytes, chunk.bytes) = (self.next, self.next);
+        held.bytes = self.next;
+        chunk.bytes = self.next;
         if d.state.config(handle).unwrap().sealed.is_none() {
             // The file grows.
-            (held.length, chunk.length) = (self.next, self.next);
+            held.length = self.next;
+            chunk.length = self.next;
             d.mutate(Mutation::ReportLength { handle, length: self.next });
         }
         self.chunks.insert(handle, chunk);

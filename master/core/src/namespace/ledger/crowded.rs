@@ -89,7 +89,8 @@ impl ReclaimSearch {
                 (false, _) => {}
             }
             if reclaim.trash.is_empty() && (is_resumed || round.is_out_of_steps()) {
-                (self.cursor, self.walk) = (Some(passed), rest.filter(|_| is_due));
+                self.cursor = Some(passed);
+                self.walk = rest.filter(|_| is_due);
             }
             if round.is_out_of_steps() {
                 return false;

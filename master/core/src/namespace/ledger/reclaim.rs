@@ -39,8 +39,8 @@ impl Metadata {
             let goes = is_over && names > 1 && key.0 < claimed_ns && !Mutant::TrashUnlimited.on();
             let booking = self.ledger.booking(key.1);
             let has_data = booking.account == Account::TrashOfQuota(quota) && !self.is_extra_link(*key);
-            (names, kept) =
-                (names - 1, kept - if has_data { booking.other_files.totals() } else { Totals::NOTHING });
+            names -= 1;
+            kept = kept - if has_data { booking.other_files.totals() } else { Totals::NOTHING };
             goes
         })
     }

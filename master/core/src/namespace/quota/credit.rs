@@ -54,7 +54,8 @@ impl Destination {
         while let Some((name, rest)) = names.split_first()
             && let Some(child) = tree.child(directory, name).filter(|child| tree.is_directory(*child))
         {
-            (directory, names) = (child, rest);
+            directory = child;
+            names = rest;
         }
         Destination { directory, relative_path: names.join(&b'/') }
     }
@@ -126,8 +127,8 @@ impl Metadata {
                 }
                 let bytes = self.ledger.booking(file).unfinished_bytes();
                 let rivals = rivals.entry(put.destination.resolve_again(&self.tree)).or_default();
-                (rivals.put_bytes, rivals.largest_put) =
-                    (rivals.put_bytes + bytes, rivals.largest_put.max(bytes));
+                rivals.put_bytes += bytes;
+                rivals.largest_put = rivals.largest_put.max(bytes);
             }
         }
         if let DemandKind::Put { destination, bytes } = demand.kind {

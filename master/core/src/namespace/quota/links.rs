@@ -157,7 +157,8 @@ impl Metadata {
         for directory in self.tree.parents(file) {
             let more = self.live_quotas_above(directory);
             if more.len() > quotas.len() && more.ends_with(&quotas) {
-                (chosen, quotas) = (directory, more);
+                chosen = directory;
+                quotas = more;
             }
         }
         if chosen != owner {

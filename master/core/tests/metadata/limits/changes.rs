@@ -500,7 +500,8 @@ fn each(worlds: &mut [World; 2], mut change: impl FnMut(&mut World)) {
     worlds.iter_mut().for_each(&mut change);
     let clock_ns = worlds[0].clock_ns.max(worlds[1].clock_ns).next_multiple_of(1000);
     for world in worlds {
-        (world.clock_ns, world.salt) = (clock_ns, clock_ns);
+        world.clock_ns = clock_ns;
+        world.salt = clock_ns;
         // The log's time is that of the latest entry.
         world.apply(Command::Rules { number: LIMITS_RULES });
     }
