@@ -15,11 +15,19 @@ const RUN_HANDLES_MAX: usize = 256;
 
 /// `Chunk::replica_set` and `Chunk::replication`, which name the stores of a chunk together
 /// (`Chunks::holders_of`).
-pub(crate) type ReplicaSetKey = (u32, u8);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ReplicaSetKey {
+    pub replica_set: u32,
+    pub replication: u8,
+}
 
-/// The key of a run of handles: replica set, wanted replicas, and the base handle of its offsets. Runs of one
-/// set do not overlap.
-type RunKey = (u32, u8, u64);
+/// The key of a run of handles. Runs of one set do not overlap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RunKey {
+    set: ReplicaSetKey,
+    /// The handle from which the offsets count.
+    base: u64,
+}
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ChunkIndex {
@@ -27,8 +35,8 @@ pub(crate) struct ChunkIndex {
     runs: OrdMap<RunKey, Arc<Vec<u32>>>,
 }
 
-fn key_of(chunk: &Chunk) -> ReplicaSetKey {
-    (chunk.replica_set, chunk.replication)
+pub(super) fn key_of(chunk: &Chunk) -> ReplicaSetKey {
+    ReplicaSetKey { replica_set: chunk.replica_set, replication: chunk.replication }
 }
 
 /// The lowest base from which a 4-byte offset can reach `handle`.
@@ -55,7 +63,7 @@ struct Groups {
 
 impl Groups {
     fn get_or_add(&mut self, key: ReplicaSetKey, first: ChunkHandle) -> &mut Group {
-        let slot = usize::from(key.0 as u16);
+        let slot = usize::from(key.replica_set as u16);
         self.guesses.resize(self.guesses.len().max(slot + 1), 0);
         let at = &mut self.guesses[slot];
         if self.all.get(*at).is_none_or(|group| group.key != key) {
@@ -76,7 +84,7 @@ impl ChunkIndex {
         for (handle, chunk) in chunks {
             let Group { key, count, base, run } = groups.get_or_add(key_of(chunk), handle);
             if run.len() == RUN_HANDLES_MAX || lowest_run_base(handle) > *base {
-                index.runs.insert((key.0, key.1, *base), Arc::new(run.clone()));
+                index.runs.insert(RunKey { set: *key, base: *base }, Arc::new(run.clone()));
                 run.clear();
                 *base = handle.0;
             }
@@ -84,7 +92,7 @@ impl ChunkIndex {
             *count += 1;
         }
         for Group { key, count, base, run } in groups.all {
-            index.runs.insert((key.0, key.1, base), Arc::new(run));
+            index.runs.insert(RunKey { set: key, base }, Arc::new(run));
             index.counts.insert(key, count);
         }
         index
@@ -113,18 +121,16 @@ impl ChunkIndex {
 
     /// The last run of a set that begins at this handle or before it.
     fn run_before(&self, of: ReplicaSetKey, handle: ChunkHandle) -> Option<RunKey> {
-        let (set, want) = of;
-        let run = self.runs.get_prev(&(set, want, handle.0)).map(|(key, _)| *key);
-        run.filter(|run| (run.0, run.1) == (set, want))
+        let run = self.runs.get_prev(&RunKey { set: of, base: handle.0 }).map(|(key, _)| *key);
+        run.filter(|run| run.set == of)
     }
 
     fn insert(&mut self, of: ReplicaSetKey, handle: ChunkHandle) {
-        let (set, want) = of;
         let first = lowest_run_base(handle);
-        let found = self.run_before(of, handle).filter(|run| run.2 >= first);
-        let key = found.unwrap_or((set, want, first));
+        let found = self.run_before(of, handle).filter(|run| run.base >= first);
+        let key = found.unwrap_or(RunKey { set: of, base: first });
         let run = Arc::make_mut(self.runs.entry(key).or_default());
-        let offset = (handle.0 - key.2) as u32;
+        let offset = (handle.0 - key.base) as u32;
         let at = run.partition_point(|other| *other < offset);
         if run.len() < RUN_HANDLES_MAX {
             run.insert(at, offset);
@@ -132,21 +138,21 @@ impl ChunkIndex {
         }
         if at == RUN_HANDLES_MAX {
             // New chunks have the highest handles. So the runs before them stay full.
-            self.runs.insert((set, want, handle.0), Arc::new(vec![0]));
+            self.runs.insert(RunKey { set: of, base: handle.0 }, Arc::new(vec![0]));
             return;
         }
         let upper = run.split_off(RUN_HANDLES_MAX / 2);
         run.shrink_to_fit();
         let begin = upper[0];
         let upper = upper.into_iter().map(|offset| offset - begin).collect();
-        self.runs.insert((set, want, key.2 + u64::from(begin)), Arc::new(upper));
+        self.runs.insert(RunKey { set: of, base: key.base + u64::from(begin) }, Arc::new(upper));
         self.insert(of, handle);
     }
 
     fn remove(&mut self, of: ReplicaSetKey, handle: ChunkHandle) {
         let key = self.run_before(of, handle).expect("each chunk is in a run");
         let run = Arc::make_mut(self.runs.get_mut(&key).expect("the run was just found"));
-        let at = run.binary_search(&((handle.0 - key.2) as u32)).expect("each chunk is in a run");
+        let at = run.binary_search(&((handle.0 - key.base) as u32)).expect("each chunk is in a run");
         run.remove(at);
         if run.capacity() > 2 * run.len() {
             run.shrink_to_fit();
@@ -162,9 +168,11 @@ impl ChunkIndex {
     /// Merges a short run with the next one if the result is at most half full. Otherwise each long-lived
     /// chunk could end up in a run of its own.
     fn merge_runs(&mut self, key: RunKey, len: usize) {
-        let Some((next, more)) = self.runs.get_next(&(key.0, key.1, key.2 + 1)) else { return };
-        let is_near = (next.0, next.1) == (key.0, key.1)
-            && lowest_run_base(ChunkHandle(next.2)) == lowest_run_base(ChunkHandle(key.2));
+        let Some((next, more)) = self.runs.get_next(&RunKey { set: key.set, base: key.base + 1 }) else {
+            return;
+        };
+        let is_near = next.set == key.set
+            && lowest_run_base(ChunkHandle(next.base)) == lowest_run_base(ChunkHandle(key.base));
         if !is_near || len + more.len() > RUN_HANDLES_MAX / 2 {
             return;
         }
@@ -172,7 +180,7 @@ impl ChunkIndex {
         let more = more.clone();
         self.runs.remove(&next);
         let run = Arc::make_mut(self.runs.get_mut(&key).expect("it has chunks"));
-        let between = (next.2 - key.2) as u32;
+        let between = (next.base - key.base) as u32;
         run.extend(more.iter().map(|offset| offset + between));
     }
 
@@ -183,10 +191,10 @@ impl ChunkIndex {
 
     /// The chunks of a replica set with handles above `after`, in order.
     pub fn chunks_after(&self, of: ReplicaSetKey, after: ChunkHandle) -> impl Iterator<Item = ChunkHandle> {
-        let first = self.run_before(of, after).unwrap_or((of.0, of.1, after.0));
-        let runs = self.runs.range(first..=(of.0, of.1, u64::MAX));
+        let first = self.run_before(of, after).unwrap_or(RunKey { set: of, base: after.0 });
+        let runs = self.runs.range(first..=RunKey { set: of, base: u64::MAX });
         let all = runs.flat_map(|(key, run)| {
-            let base = key.2;
+            let base = key.base;
             run.iter().map(move |offset| ChunkHandle(base + u64::from(*offset)))
         });
         all.skip_while(move |handle| *handle <= after)
@@ -274,11 +282,9 @@ mod tests {
                 let chunks = || model.iter().map(|(handle, chunk)| (*handle, chunk));
                 assert!(index.is_index_of(chunks()), "seed {seed}");
                 let after = ChunkHandle(far + 300);
-                let expected = chunks().filter(|(handle, c)| *handle > after && key_of(c) == (1, 3));
-                assert!(
-                    index.chunks_after((1, 3), after).eq(expected.map(|(handle, _)| handle)),
-                    "seed {seed}"
-                );
+                let set = key_of(&chunk(1, 3));
+                let expected = chunks().filter(|(handle, c)| *handle > after && key_of(c) == set);
+                assert!(index.chunks_after(set, after).eq(expected.map(|(handle, _)| handle)), "seed {seed}");
             }
         }
     }

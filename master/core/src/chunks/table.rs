@@ -1,7 +1,7 @@
 //! The table of all chunks, their replica sets, and the indexes that follow from them.
 
 use super::holders::ChunkStores;
-use super::index::{ChunkIndex, ReplicaSetKey};
+use super::index::{ChunkIndex, ReplicaSetKey, key_of};
 use super::placement::SCATTER_WIDTH;
 use crate::tree::packed::PackedMap;
 use crate::{Answer, Chunk, Metadata};
@@ -54,14 +54,13 @@ impl ChunkTables {
     /// Whether the other tables have all that the chunks refer to. `index` is that of the chunks.
     fn is_consistent(&self, index: &ChunkIndex) -> bool {
         let mut coded_chunks = 0;
-        let has_stores =
-            index.counts().all(|((set, replication), count)| match ErasureCode::from_number(replication) {
-                Some(code) => {
-                    coded_chunks += count;
-                    self.strip_sets.get(&set).is_some_and(|stores| stores.len() == code.strips())
-                }
-                None => self.sets.contains_key(&set),
-            });
+        let has_stores = index.counts().all(|(key, count)| match ErasureCode::from_number(key.replication) {
+            Some(code) => {
+                coded_chunks += count;
+                self.strip_sets.get(&key.replica_set).is_some_and(|stores| stores.len() == code.strips())
+            }
+            None => self.sets.contains_key(&key.replica_set),
+        });
         has_stores
             && coded_chunks == self.codings.len() as u64
             && self
@@ -156,12 +155,12 @@ impl Chunks {
     }
 
     pub fn holders(&self, chunk: &Chunk) -> ChunkStores<'_> {
-        self.holders_of((chunk.replica_set, chunk.replication))
+        self.holders_of(key_of(chunk))
     }
 
     /// The stores of all chunks with this index key.
     pub fn holders_of(&self, key: ReplicaSetKey) -> ChunkStores<'_> {
-        let (set, want) = key;
+        let ReplicaSetKey { replica_set: set, replication: want } = key;
         match ErasureCode::from_number(want) {
             Some(code) => ChunkStores::Strips { stores: &self.tables.strip_sets[&set], code },
             None => ChunkStores::Replicas { stores: &self.tables.sets[&set], want: want.into() },

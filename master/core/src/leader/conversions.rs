@@ -146,6 +146,13 @@ impl LastJob {
 /// The policy of each directory that a search has met. Files without a name have none.
 type PolicyCache = BTreeMap<FileId, Option<ErasurePolicy>>;
 
+/// The chunks that wait for one reason.
+#[derive(Clone, Copy, Debug, Default)]
+struct Backlog {
+    chunks: u64,
+    bytes: u64,
+}
+
 /// The leader's knowledge about conversions. It is not in the log, and a new leader starts without it.
 #[derive(Clone, Debug, Default)]
 pub struct Conversions {
@@ -169,8 +176,8 @@ pub struct Conversions {
     /// The jobs in progress, and when this leader first saw them.
     job_starts: BTreeMap<(ChunkHandle, Epoch), Time>,
     /// Numbers and bytes of the waiting chunks: so far in this pass over all chunks, and in the last one.
-    waiting_this_pass: BTreeMap<WaitReason, (u64, u64)>,
-    waiting_last_pass: Option<BTreeMap<WaitReason, (u64, u64)>>,
+    waiting_this_pass: BTreeMap<WaitReason, Backlog>,
+    waiting_last_pass: Option<BTreeMap<WaitReason, Backlog>>,
 }
 
 impl Conversions {
@@ -261,7 +268,8 @@ impl Conversions {
             if may_fit && self.queue.len() < QUEUE_MAX {
                 self.queue.insert(handle);
             }
-            let (chunks, bytes) = self.waiting_this_pass.entry(wait.unwrap_or_else(|wait| wait)).or_default();
+            let Backlog { chunks, bytes } =
+                self.waiting_this_pass.entry(wait.unwrap_or_else(|wait| wait)).or_default();
             *chunks += 1;
             *bytes += chunk.length;
         }
@@ -393,7 +401,7 @@ impl Conversions {
     /// The chunks that are not stored as their policy says, most bytes first. `None` until all chunks have
     /// been examined.
     pub fn waiting_chunks(&self) -> Option<Vec<WaitingChunks>> {
-        let item = |(wait, (chunks, bytes)): (&WaitReason, &(u64, u64))| WaitingChunks {
+        let item = |(wait, Backlog { chunks, bytes }): (&WaitReason, &Backlog)| WaitingChunks {
             why: wait.text(),
             chunks: *chunks,
             bytes: *bytes,

@@ -55,9 +55,7 @@ pub struct Verdict {
 /// The failure reports of all stores, and the stores that are suspected.
 #[derive(Clone, Debug, Default)]
 pub struct FailureDetector {
-    /// By reporter and suspect: when the reports began, and the latest one. A store with a corrupt copy
-    /// reports itself.
-    reports: BTreeMap<(StoreId, StoreId), (Time, Time)>,
+    reports: BTreeMap<ReportKey, ReportPeriod>,
     suspects: BTreeMap<StoreId, Suspect>,
     /// Stores with slow disks, and when each last reported that.
     slow_disks: BTreeMap<StoreId, Time>,
@@ -77,19 +75,36 @@ impl Suspect {
     }
 }
 
+/// Who reports whom. A store with a corrupt copy reports itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ReportKey {
+    reporter: StoreId,
+    suspect: StoreId,
+}
+
+/// When a series of reports began, and when the latest one came.
+#[derive(Clone, Copy, Debug)]
+struct ReportPeriod {
+    since: Time,
+    last: Time,
+}
+
 impl FailureDetector {
     /// Records a store's report about another one, or about itself. Returns for how long such reports have
     /// continued without a pause.
     pub fn record_report(&mut self, now: Time, reporter: StoreId, suspect: StoreId) -> Span {
-        self.reports.retain(|_, (_, last)| now.since(*last) < REPORT_TIMEOUT);
-        let (since, last) = self.reports.entry((reporter, suspect)).or_insert((now, now));
-        *last = now;
-        now.since(*since)
+        self.reports.retain(|_, period| now.since(period.last) < REPORT_TIMEOUT);
+        let new = ReportPeriod { since: now, last: now };
+        let period = self.reports.entry(ReportKey { reporter, suspect }).or_insert(new);
+        period.last = now;
+        now.since(period.since)
     }
 
     /// Whether a store's reports about another one still continue.
     pub fn is_reporting(&self, now: Time, reporter: StoreId, suspect: StoreId) -> bool {
-        self.reports.get(&(reporter, suspect)).is_some_and(|(_, last)| now.since(*last) < REPORT_TIMEOUT)
+        self.reports
+            .get(&ReportKey { reporter, suspect })
+            .is_some_and(|period| now.since(period.last) < REPORT_TIMEOUT)
     }
 
     /// Records that a store reports a corrupt copy. Returns whether it has done so for long enough.
@@ -189,9 +204,10 @@ impl FailureDetector {
 
     /// The stores that only this primary reports at present.
     fn reported_only_by(&self, reporter: StoreId) -> Vec<StoreId> {
-        let others = || self.reports.keys().filter(|(by, of)| by != of && *by != reporter);
-        let own = self.reports.keys().filter(|(by, of)| by != of && *by == reporter);
-        own.map(|(_, of)| *of).filter(|id| !others().any(|(_, of)| of == id)).collect()
+        let others =
+            || self.reports.keys().filter(|key| key.reporter != key.suspect && key.reporter != reporter);
+        let own = self.reports.keys().filter(|key| key.reporter != key.suspect && key.reporter == reporter);
+        own.map(|key| key.suspect).filter(|id| !others().any(|key| key.suspect == *id)).collect()
     }
 }
 

@@ -64,7 +64,7 @@ impl Metadata {
     ) -> Answer<()> {
         let own = BucketRef { path: bucket.path.clone(), s3_key: None };
         let bucket = self.resolve_bucket(Some(by), &own)?;
-        keys.into_iter().try_for_each(|(names, _)| {
+        keys.into_iter().try_for_each(|UsedKey { names, .. }| {
             match self.walk_allowed(&bucket, &names, &names.join(&b'/')) {
                 Err(refusal) if refusal.code == Code::NoRight => Err(refusal),
                 _ => Ok(()),
@@ -80,7 +80,7 @@ impl Metadata {
         keys: impl Iterator<Item = UsedKey<'a>>,
     ) -> Vec<FileId> {
         let Ok(bucket) = self.resolve_bucket(by, bucket) else { return vec![] };
-        let paths = keys.filter_map(|(names, _)| self.walk_allowed(&bucket, &names, b"").ok());
+        let paths = keys.filter_map(|UsedKey { names, .. }| self.walk_allowed(&bucket, &names, b"").ok());
         paths.flat_map(|inodes| inodes.into_iter().rev().take(2)).collect()
     }
 
@@ -92,13 +92,13 @@ impl Metadata {
         keys: impl IntoIterator<Item = UsedKey<'a>>,
     ) -> Option<DelegationConflict> {
         let resolved = self.resolve_bucket(None, bucket).ok()?;
-        let is_allowed = |(names, _): &UsedKey| {
+        let is_allowed = |UsedKey { names, .. }: &UsedKey| {
             names.first().is_some_and(|name| is_uploads(name))
                 || !self
                     .walk_allowed(&resolved, names, b"")
                     .is_err_and(|refusal| refusal.code == Code::NoRight)
         };
-        keys.into_iter().filter(is_allowed).find_map(|(names, how)| {
+        keys.into_iter().filter(is_allowed).find_map(|UsedKey { names, how }| {
             self.conflict_at(Requester::Other, &bucket.path, PathUse::LooksUp).or_else(|| {
                 let path = entry_path(self.tree.resolve(&bucket.path).ok()?, &names.join(&b'/'));
                 self.conflict_at(Requester::Other, &path, how)
@@ -116,7 +116,7 @@ impl Metadata {
     /// A page ends before a delegated directory, so a listing only recalls a directory with which its page
     /// would begin.
     pub(crate) fn conflict_of_listing(&self, request: &ListObjects) -> Option<DelegationConflict> {
-        let top = (split_prefix(&request.prefix).0, PathUse::ReadsDirectory);
+        let top = UsedKey { names: split_prefix(&request.prefix).0, how: PathUse::ReadsDirectory };
         self.conflict_of_keys(&request.bucket, [top]).or_else(|| {
             match self.listing(None, request, 1).ok()? {
                 Listing::Page(_) => None,
@@ -139,7 +139,7 @@ impl AffectedEntries<'_> {
         let mut keys = keys.peekable();
         let Some(bucket) = keys.peek().and_then(|_| self.add_traversed(&bucket.path)) else { return };
         let mut removed = RemovedNames::new();
-        for (names, how) in keys {
+        for UsedKey { names, how } in keys {
             self.add_name(&entry_path(bucket, &names.join(&b'/')));
             if how != PathUse::Creates {
                 self.add_pruned_dirs(bucket, &names, &mut removed);

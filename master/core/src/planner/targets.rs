@@ -41,8 +41,7 @@ pub(super) enum Purpose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct TargetRank {
     is_outside_label: bool,
-    /// The crowding among the stores that stay; then including dead and drained stores, which may return.
-    crowding: [Crowding; 2],
+    crowding: CrowdingRank,
     is_suspected: bool,
     fit: Fit,
     /// For the balance: how much emptier the target is.
@@ -64,13 +63,32 @@ struct TargetRank {
 #[derive(Clone, Copy)]
 struct ResultingSpread {
     spreads: Spreads,
-    crowding: [Crowding; 2],
+    crowding: CrowdingRank,
 }
 
 /// The spread of a chunk among the stores that are up, and among those that are not dead. A store that has
 /// just gone down may return or not, so a step must be safe in both cases.
-type Spreads = [Spread; 2];
-const PRESENCE_FILTERS: [fn(&Store) -> bool; 2] = [|store| store.is_up, |store| !store.is_dead];
+#[derive(Clone, Copy)]
+struct Spreads {
+    up: Spread,
+    not_dead: Spread,
+}
+
+impl Spreads {
+    /// `among` returns the spread among the stores that pass a filter.
+    fn new(among: impl Fn(fn(&Store) -> bool) -> Spread) -> Spreads {
+        Spreads { up: among(|store| store.is_up), not_dead: among(|store| !store.is_dead) }
+    }
+}
+
+/// The crowding of a chunk with a new store. The first field counts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct CrowdingRank {
+    /// Among the stores that stay.
+    staying: Crowding,
+    /// Including dead and drained stores, which may return.
+    not_lost: Crowding,
+}
 
 struct TargetSearch<'a> {
     case: ChunkPlanner<'a>,
@@ -115,7 +133,7 @@ impl ChunkPlanner<'_> {
 impl<'a> TargetSearch<'a> {
     fn new(case: ChunkPlanner<'a>, purpose: Purpose, salt: u64) -> TargetSearch<'a> {
         let before =
-            PRESENCE_FILTERS.map(|counts| case.spread(case.members().filter(|id| counts(&case.stores[*id]))));
+            Spreads::new(|counts| case.spread(case.members().filter(|id| counts(&case.stores[*id]))));
         let (salt, old_copies) = match case.holders {
             ChunkStores::Replicas { .. } => (salt, case.state.removals.old_copies_of(case.handle)),
             ChunkStores::Strips { .. } => (case.chunk.replica_set.into(), vec![]),
@@ -164,11 +182,8 @@ impl<'a> TargetSearch<'a> {
                 others.iter().position(|other| stores[*other].rack == store.rack),
             );
             let outcome = *outcomes.entry(shared).or_insert_with(|| self.resulting_spread(&others, id));
-            if !self
-                .spreads_before
-                .into_iter()
-                .zip(outcome.spreads)
-                .all(|(before, after)| self.is_spread_allowed(before, after))
+            if !self.is_spread_allowed(self.spreads_before.up, outcome.spreads.up)
+                || !self.is_spread_allowed(self.spreads_before.not_dead, outcome.spreads.not_dead)
             {
                 self.lacks_rack = true;
                 continue;
@@ -220,8 +235,9 @@ impl<'a> TargetSearch<'a> {
                 .spread(others.iter().copied().filter(|id| counts(&self.case.stores[*id])).chain([target]))
         };
         let staying = with(|store| !store.is_dead && !store.is_drained);
-        let crowding = [staying.crowding, with(|store| !store.is_lost).crowding];
-        ResultingSpread { spreads: PRESENCE_FILTERS.map(with), crowding }
+        let crowding =
+            CrowdingRank { staying: staying.crowding, not_lost: with(|store| !store.is_lost).crowding };
+        ResultingSpread { spreads: Spreads::new(with), crowding }
     }
 
     /// Whether the purpose allows a step that changes the spread in this way.

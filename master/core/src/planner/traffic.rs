@@ -21,8 +21,14 @@ pub(super) struct ByteFlow {
 
 /// The stores of one attempt or job, each with its flow.
 pub(super) type Transfer = Vec<(StoreId, ByteFlow)>;
-/// The chunk and epoch of a transfer, and the number of the attempt, which is 0 for a job.
-type TransferKey = (ChunkHandle, Epoch, u64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct TransferKey {
+    handle: ChunkHandle,
+    epoch: Epoch,
+    /// The number of the attempt, or 0 for a job.
+    attempt: u64,
+}
 
 /// The part of a store's transfers that its reports have not shown yet. This is an estimate, since the writes
 /// and deletions of clients change the reports, too.
@@ -143,13 +149,13 @@ fn of_attempt(state: &Metadata, handle: ChunkHandle, repair: RepairAttempt) -> (
     let bytes = state.chunks[&handle].length;
     let from = state.repairs.tables().moves.get(&handle).map(|from| outflow(*from, bytes));
     let transfer = from.into_iter().chain([inflow(repair.target, bytes)]);
-    ((handle, repair.epoch, repair.attempt), transfer.collect())
+    (TransferKey { handle, epoch: repair.epoch, attempt: repair.attempt }, transfer.collect())
 }
 
 fn of_job(state: &Metadata, handle: ChunkHandle, job: &CodingJob) -> Option<(TransferKey, Transfer)> {
     match job {
         CodingJob::Building { epoch, plan, .. } => {
-            Some(((handle, *epoch, 0), job_transfer(state, handle, plan)))
+            Some((TransferKey { handle, epoch: *epoch, attempt: 0 }, job_transfer(state, handle, plan)))
         }
         CodingJob::Settling { .. } => None,
     }

@@ -5,11 +5,14 @@ use common::wire::objects::{DeleteObjects, Deletion, PutObject, Source, UPLOADS,
 
 /// Names below a bucket, and what a request does with the last one: `ReadsDirectory`, `Creates`, `Removes` or
 /// `RemovesTree`.
-pub(crate) type UsedKey<'a> = (Vec<&'a [u8]>, PathUse);
+pub(crate) struct UsedKey<'a> {
+    pub names: Vec<&'a [u8]>,
+    pub how: PathUse,
+}
 
 /// Splits a key into its names. `None` for an invalid key, whose request is refused anyway.
 pub(crate) fn used_key(key: &[u8], how: PathUse) -> Option<UsedKey<'_>> {
-    names_of_key(key).ok().map(|(names, _)| (names, how))
+    names_of_key(key).ok().map(|(names, _)| UsedKey { names, how })
 }
 
 pub(crate) fn keys_of_put(put: &PutObject) -> impl Iterator<Item = UsedKey<'_>> {
@@ -17,7 +20,7 @@ pub(crate) fn keys_of_put(put: &PutObject) -> impl Iterator<Item = UsedKey<'_>> 
         Source::File { .. } | Source::Empty | Source::Present => None,
         Source::Moved { from } => used_key(from, PathUse::Removes),
         Source::Parts { upload, .. } | Source::CopiedParts { upload, .. } => {
-            Some((names_of_upload(upload), PathUse::RemovesTree))
+            Some(UsedKey { names: names_of_upload(upload), how: PathUse::RemovesTree })
         }
     };
     used_key(&put.key, PathUse::Creates).into_iter().chain(source)
@@ -27,7 +30,9 @@ pub(crate) fn keys_of_deletions(request: &DeleteObjects) -> impl Iterator<Item =
     request.deletions.iter().filter_map(|deletion| match deletion {
         Deletion::Key { key, .. } => used_key(key, PathUse::Removes),
         Deletion::Unnamed(_) => None,
-        Deletion::Upload(upload) => Some((names_of_upload(upload), PathUse::RemovesTree)),
+        Deletion::Upload(upload) => {
+            Some(UsedKey { names: names_of_upload(upload), how: PathUse::RemovesTree })
+        }
         Deletion::EmptyDirectory(name) | Deletion::EmptyTree(name) => used_key(name, PathUse::RemovesTree),
     })
 }

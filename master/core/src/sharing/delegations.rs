@@ -44,6 +44,13 @@ const DIRECTORIES_MAX: u32 = 65_536;
 /// A directory with this mode bit is not delegated: only the masters know the users who remove names.
 const STICKY: u32 = 0o1000;
 
+/// The inode numbers from `next` up to, but not including, `end`.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+struct ReservedInodes {
+    next: u64,
+    end: u64,
+}
+
 /// A client that may have delegations.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct DelegationHolder {
@@ -53,8 +60,8 @@ pub(crate) struct DelegationHolder {
     client: ClientId,
     /// The number of the last batch that was applied.
     last_batch: u64,
-    /// Reserved inode numbers, in ascending order: the next one, and the end of the range.
-    reserved_inodes: Vec<(u64, u64)>,
+    /// Reserved inode numbers, in ascending order.
+    reserved_inodes: Vec<ReservedInodes>,
     directory_count: u32,
 }
 
@@ -189,9 +196,9 @@ impl Delegations {
     /// Consumes a reserved inode number, and all reserved numbers below it.
     fn take_reserved_inode(&mut self, holder: ClientId, inode: FileId) -> Answer<()> {
         let numbers = &mut self.holders.get_mut(&holder).expect("the caller found it").reserved_inodes;
-        numbers.retain(|(_, end)| inode.0 < *end);
+        numbers.retain(|reserved| inode.0 < reserved.end);
         match numbers.first_mut() {
-            Some((next, end)) if *next <= inode.0 => {
+            Some(ReservedInodes { next, end }) if *next <= inode.0 => {
                 *next = inode.0 + 1;
                 if next == end {
                     numbers.remove(0);
@@ -369,7 +376,7 @@ impl Metadata {
         self.next_file += u64::from(numbers);
         if numbers > 0 {
             let known = self.delegations.holders.get_mut(&holder).expect("the caller found it");
-            known.reserved_inodes.push((from, self.next_file));
+            known.reserved_inodes.push(ReservedInodes { next: from, end: self.next_file });
         }
         Ok(MasterReply::Delegation(DelegationReply::Reserved {
             first: FileId(from),
