@@ -35,8 +35,7 @@ pub(crate) fn keys_of_chunk(handle: ChunkHandle) -> RangeInclusive<(ChunkHandle,
     (handle, StoreId(0))..=(handle, StoreId(u32::MAX))
 }
 
-/// The entries of a chunk and of its strips.
-fn with_strips_of<V: Clone>(
+fn entries_of_chunk_and_strips<V: Clone>(
     map: &OrdMap<(ChunkHandle, StoreId), V>,
     handle: ChunkHandle,
 ) -> impl Iterator<Item = (&(ChunkHandle, StoreId), &V)> {
@@ -115,8 +114,8 @@ impl Removals {
     /// Stores that were removed from a chunk and may still serve it, and the leases under which they may.
     pub fn unconfirmed_stores(&self, handle: ChunkHandle) -> Vec<(StoreId, SessionId)> {
         let with_strips = !Mutant::StripsStillServe.on();
-        let removed =
-            with_strips_of(&self.by_chunk, handle).filter(|((copy, _), _)| with_strips || !copy.is_strip());
+        let removed = entries_of_chunk_and_strips(&self.by_chunk, handle)
+            .filter(|((copy, _), _)| with_strips || !copy.is_strip());
         removed.map(|((_, store), session)| (*store, *session)).collect()
     }
 
@@ -154,7 +153,9 @@ impl Removals {
 
     /// The old copies and old strips of a chunk, each as store and handle.
     pub(crate) fn old_copies_and_strips(&self, handle: ChunkHandle) -> Vec<(StoreId, ChunkHandle)> {
-        with_strips_of(&self.tables.old_copies, handle).map(|((copy, store), ())| (*store, *copy)).collect()
+        entries_of_chunk_and_strips(&self.tables.old_copies, handle)
+            .map(|((copy, store), ())| (*store, *copy))
+            .collect()
     }
 
     pub(crate) fn add_old_copy(&mut self, handle: ChunkHandle, store: StoreId) {
