@@ -7,8 +7,9 @@
 
 use super::StoreObservations;
 use crate::chunks::table::Coding;
-use crate::planner::forms::{FillLimit, StoreShortage};
+use crate::planner::forms::StoreShortage;
 use crate::planner::{KnownStores, Planner, StoreView, Traffic};
+use crate::stores::fullness::FillLimit;
 use crate::strips::policy;
 use crate::{Chunk, ChunkStores, CodingJob, Command, JobPlan, Metadata};
 use common::erasure::CODED_BYTES_MIN;
@@ -145,6 +146,13 @@ impl LastJob {
 /// The policy of each directory that a search has met. Files without a name have none.
 type PolicyCache = BTreeMap<FileId, Option<ErasurePolicy>>;
 
+/// The chunks that wait for one reason.
+#[derive(Clone, Copy, Debug, Default)]
+struct Backlog {
+    chunks: u64,
+    bytes: u64,
+}
+
 /// The leader's knowledge about conversions. It is not in the log, and a new leader starts without it.
 #[derive(Clone, Debug, Default)]
 pub struct Conversions {
@@ -168,15 +176,16 @@ pub struct Conversions {
     /// The jobs in progress, and when this leader first saw them.
     job_starts: BTreeMap<(ChunkHandle, Epoch), Time>,
     /// Numbers and bytes of the waiting chunks: so far in this pass over all chunks, and in the last one.
-    waiting_this_pass: BTreeMap<WaitReason, (u64, u64)>,
-    waiting_last_pass: Option<BTreeMap<WaitReason, (u64, u64)>>,
+    waiting_this_pass: BTreeMap<WaitReason, Backlog>,
+    waiting_last_pass: Option<BTreeMap<WaitReason, Backlog>>,
 }
 
 impl Conversions {
     /// Begins a round with the stores' capabilities and the jobs that have failed since the last round.
     pub fn on_store_observations(&mut self, now: Time, state: &Metadata, observed: StoreObservations) {
-        (self.stores.strip_capable, self.stores_without_trim, self.round_chunks_left) =
-            (observed.strip_capable, observed.stores_without_trim, ROUND_CHUNKS_MAX);
+        self.stores.strip_capable = observed.strip_capable;
+        self.stores_without_trim = observed.stores_without_trim;
+        self.round_chunks_left = ROUND_CHUNKS_MAX;
         self.traffic.observe(now, state);
         for handle in state.jobs.keys() {
             self.last_jobs.entry(*handle).or_default().seen_at = now;
@@ -259,8 +268,10 @@ impl Conversions {
             if may_fit && self.queue.len() < QUEUE_MAX {
                 self.queue.insert(handle);
             }
-            let (chunks, bytes) = self.waiting_this_pass.entry(wait.unwrap_or_else(|wait| wait)).or_default();
-            (*chunks, *bytes) = (*chunks + 1, *bytes + chunk.length);
+            let Backlog { chunks, bytes } =
+                self.waiting_this_pass.entry(wait.unwrap_or_else(|wait| wait)).or_default();
+            *chunks += 1;
+            *bytes += chunk.length;
         }
         self.searched_at = Some(now);
         if examined < SEARCHED_CHUNKS_MAX {
@@ -354,7 +365,8 @@ impl Conversions {
         {
             let handle = *self.queue.range(self.last_dequeued..).next().or(self.queue.first())?;
             self.queue.remove(&handle);
-            (self.last_dequeued, self.round_chunks_left) = (handle, self.round_chunks_left - 1);
+            self.last_dequeued = handle;
+            self.round_chunks_left -= 1;
             let Some(chunk) = state.chunk(handle).filter(|_| !state.jobs.contains_key(&handle)) else {
                 continue;
             };
@@ -389,7 +401,7 @@ impl Conversions {
     /// The chunks that are not stored as their policy says, most bytes first. `None` until all chunks have
     /// been examined.
     pub fn waiting_chunks(&self) -> Option<Vec<WaitingChunks>> {
-        let item = |(wait, (chunks, bytes)): (&WaitReason, &(u64, u64))| WaitingChunks {
+        let item = |(wait, Backlog { chunks, bytes }): (&WaitReason, &Backlog)| WaitingChunks {
             why: wait.text(),
             chunks: *chunks,
             bytes: *bytes,

@@ -2,6 +2,7 @@
 
 use super::view::Store;
 use crate::ChunkStores;
+use crate::chunks::placement::racks::copies_per_rack_max;
 use common::erasure::STRIPS_MAX;
 use std::cmp::Reverse;
 
@@ -66,11 +67,6 @@ impl Spread {
     }
 }
 
-/// The most replicas or strips of a chunk that a rack should have.
-pub(super) fn copies_per_rack_max(holders: ChunkStores) -> usize {
-    if let ChunkStores::Strips { code, .. } = holders { code.parity() } else { 1 }
-}
-
 /// Counts a chunk's stores per server or per rack. Uses fixed arrays, because each plan builds many counts.
 #[derive(Default)]
 struct DomainCounts {
@@ -82,7 +78,8 @@ struct DomainCounts {
 impl DomainCounts {
     fn add(&mut self, name: u32) {
         let at = self.domain_ids[..self.count].iter().position(|known| *known == name).unwrap_or(self.count);
-        (self.domain_ids[at], self.count) = (name, self.count.max(at + 1));
+        self.domain_ids[at] = name;
+        self.count = self.count.max(at + 1);
         self.sizes[at] += 1;
     }
 

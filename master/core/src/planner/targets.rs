@@ -1,10 +1,14 @@
-//! Chooses the target store for a replica or strip, and the store that the target replaces.
+//! The leader's half of `placement`, and the only code that ranks target stores for an existing chunk.
+//! `TargetSearch` finds one store, and the replica or strip that it replaces. `CandidateStores` finds all
+//! stores at once, for a chunk that changes its form and so keeps none of its replicas or strips.
 
+use super::forms::StoreShortage;
 use super::spread::{Crowding, Spread};
-use super::view::{FillLimit, Fit, REBALANCE_GAP_PPM, SIMILAR_USAGE_PPM, Store};
+use super::view::{Fit, REBALANCE_GAP_PPM, SIMILAR_USAGE_PPM, Store};
 use super::{BlockReason, ChunkPlanner, Step};
 use crate::ChunkStores;
 use crate::chunks::placement::tie_breaker;
+use crate::stores::fullness::FillLimit;
 use common::limits::{COPIES_FROM_STORE_MAX, COPIES_TO_STORE_MAX, MIN_REPLICAS};
 use common::{Code, Mutant, StoreId};
 use std::cmp::Reverse;
@@ -37,8 +41,7 @@ pub(super) enum Purpose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct TargetRank {
     is_outside_label: bool,
-    /// The crowding among the stores that stay; then including dead and drained stores, which may return.
-    crowding: [Crowding; 2],
+    crowding: CrowdingRank,
     is_suspected: bool,
     fit: Fit,
     /// For the balance: how much emptier the target is.
@@ -60,13 +63,32 @@ struct TargetRank {
 #[derive(Clone, Copy)]
 struct ResultingSpread {
     spreads: Spreads,
-    crowding: [Crowding; 2],
+    crowding: CrowdingRank,
 }
 
 /// The spread of a chunk among the stores that are up, and among those that are not dead. A store that has
 /// just gone down may return or not, so a step must be safe in both cases.
-type Spreads = [Spread; 2];
-const PRESENCE_FILTERS: [fn(&Store) -> bool; 2] = [|store| store.is_up, |store| !store.is_dead];
+#[derive(Clone, Copy)]
+struct Spreads {
+    up: Spread,
+    not_dead: Spread,
+}
+
+impl Spreads {
+    /// `among` returns the spread among the stores that pass a filter.
+    fn new(among: impl Fn(fn(&Store) -> bool) -> Spread) -> Spreads {
+        Spreads { up: among(|store| store.is_up), not_dead: among(|store| !store.is_dead) }
+    }
+}
+
+/// The crowding of a chunk with a new store. The first field counts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct CrowdingRank {
+    /// Among the stores that stay.
+    staying: Crowding,
+    /// Including dead and drained stores, which may return.
+    not_lost: Crowding,
+}
 
 struct TargetSearch<'a> {
     case: ChunkPlanner<'a>,
@@ -111,7 +133,7 @@ impl ChunkPlanner<'_> {
 impl<'a> TargetSearch<'a> {
     fn new(case: ChunkPlanner<'a>, purpose: Purpose, salt: u64) -> TargetSearch<'a> {
         let before =
-            PRESENCE_FILTERS.map(|counts| case.spread(case.members().filter(|id| counts(&case.stores[*id]))));
+            Spreads::new(|counts| case.spread(case.members().filter(|id| counts(&case.stores[*id]))));
         let (salt, old_copies) = match case.holders {
             ChunkStores::Replicas { .. } => (salt, case.state.removals.old_copies_of(case.handle)),
             ChunkStores::Strips { .. } => (case.chunk.replica_set.into(), vec![]),
@@ -160,11 +182,8 @@ impl<'a> TargetSearch<'a> {
                 others.iter().position(|other| stores[*other].rack == store.rack),
             );
             let outcome = *outcomes.entry(shared).or_insert_with(|| self.resulting_spread(&others, id));
-            if !self
-                .spreads_before
-                .into_iter()
-                .zip(outcome.spreads)
-                .all(|(before, after)| self.is_spread_allowed(before, after))
+            if !self.is_spread_allowed(self.spreads_before.up, outcome.spreads.up)
+                || !self.is_spread_allowed(self.spreads_before.not_dead, outcome.spreads.not_dead)
             {
                 self.lacks_rack = true;
                 continue;
@@ -216,8 +235,9 @@ impl<'a> TargetSearch<'a> {
                 .spread(others.iter().copied().filter(|id| counts(&self.case.stores[*id])).chain([target]))
         };
         let staying = with(|store| !store.is_dead && !store.is_drained);
-        let crowding = [staying.crowding, with(|store| !store.is_lost).crowding];
-        ResultingSpread { spreads: PRESENCE_FILTERS.map(with), crowding }
+        let crowding =
+            CrowdingRank { staying: staying.crowding, not_lost: with(|store| !store.is_lost).crowding };
+        ResultingSpread { spreads: Spreads::new(with), crowding }
     }
 
     /// Whether the purpose allows a step that changes the spread in this way.
@@ -306,5 +326,61 @@ impl<'a> TargetSearch<'a> {
             }
             false => Ok(Step::Copy { target, replaces: leaves }),
         }
+    }
+}
+
+/// The stores that may have space for a replica or strip, best first.
+pub(super) struct CandidateStores<'a>(Vec<(StoreId, &'a Store, Fit)>);
+
+impl<'a> CandidateStores<'a> {
+    pub(super) fn new(case: ChunkPlanner<'a>, salt: u64, fit: impl Fn(&Store) -> Fit) -> CandidateStores<'a> {
+        let is_able = |(id, store): &(StoreId, &Store)| {
+            store.is_in_service() && store.supports_strips && case.is_in_label(*id)
+        };
+        let strip_capable = case.stores.all().filter(is_able).map(|(id, store)| (id, store, fit(store)));
+        let mut stores: Vec<_> = strip_capable.filter(|(.., fit)| *fit != Fit::No).collect();
+        stores.sort_by_key(|(id, store, fit)| {
+            (store.is_suspected, *fit, case.stores.is_above_average(store), tie_breaker(salt, *id))
+        });
+        CandidateStores(stores)
+    }
+
+    /// Chooses up to `count` stores on distinct servers. `rack_limits` are limits on the stores per rack,
+    /// tried in order until enough are chosen.
+    pub(super) fn choose(
+        &self,
+        count: usize,
+        rack_limits: impl IntoIterator<Item = usize>,
+    ) -> CandidateStores<'a> {
+        let mut chosen: Vec<(StoreId, &Store, Fit)> = vec![];
+        for rack_max in rack_limits {
+            for candidate @ (_, store, _) in &self.0 {
+                let in_rack = chosen.iter().filter(|(_, other, _)| other.rack == store.rack).count();
+                let is_alone = chosen.iter().all(|(_, other, _)| other.server != store.server);
+                if chosen.len() < count && in_rack < rack_max && is_alone {
+                    chosen.push(*candidate);
+                }
+            }
+        }
+        CandidateStores(chosen)
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn are_in_one_rack(&self) -> bool {
+        self.0.iter().all(|(_, store, _)| store.rack == self.0[0].1.rack)
+    }
+
+    /// The candidates' ids, if all of them have space and are idle.
+    pub(super) fn ids_if_ready(
+        self,
+        is_idle: impl Fn(&Store) -> bool,
+    ) -> Result<Vec<StoreId>, StoreShortage> {
+        let ready = |(id, store, fit)| {
+            if fit == Fit::Yes && is_idle(store) { Ok(id) } else { Err(StoreShortage::Busy) }
+        };
+        self.0.into_iter().map(ready).collect()
     }
 }
