@@ -1,6 +1,7 @@
 //! Refusals: the numbered reasons for which a server does not do what was requested. The numbers are part of
 //! the protocol and are never reused.
 
+use crate::frozen_text::FrozenText;
 use bincode::{Decode, Encode};
 use std::fmt;
 
@@ -162,8 +163,7 @@ impl Refusal {
     /// The refusal for a hard link that would put a file under two quotas: a file can count towards only one.
     /// It reuses `QuotaExceeded`, since earlier builds could not decode a new code.
     pub fn of_separate_quotas() -> Refusal {
-        let about = "a file cannot have hard links under two separate quotas; copy it instead";
-        Refusal::new(Code::QuotaExceeded, about)
+        Refusal::new(Code::QuotaExceeded, FrozenText::SeparateQuotas)
     }
 
     /// Whether `about` is a sentence that explains the cause, rather than the name of an object. Only codes

@@ -1,13 +1,14 @@
 //! The problem that the masters have no leader, and its remedy. Clients and the dashboard detect it
 //! themselves, because only a leader reports on the cluster's health.
 
+use crate::problem::ProblemCode;
 use crate::wire::client_master::Status;
 use crate::wire::health::{PROBLEM_ITEMS_MAX, Problem, Severity};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The value of `Problem::code` when there is no leader.
-pub const CODE: &str = "NO_MAJORITY";
+pub const CODE: &str = ProblemCode::NoMajority.name();
 
 /// The answer of the master with the latest state.
 pub fn latest(answers: &BTreeMap<u64, Status>) -> Option<&Status> {

@@ -108,7 +108,7 @@ fn export_metrics(master: &Master, page: &mut Page) {
         export_erasure(page, &state, &waiting.unwrap_or_default());
         page.add(&OLD_CERTIFICATES, &[], master.outdated_members(&state, master.rotation_target()).len());
         let (repairs, _) = &*master.leader.repairs.lock();
-        let oldest_ms = repairs.iter().map(|item| item.ms).max().unwrap_or(0);
+        let oldest_ms = repairs.iter().map(|repair| repair.item.ms).max().unwrap_or(0);
         page.add(&CLUSTER_REPAIR_AGE, &[], oldest_ms as f64 / 1e3);
         if let Some(report) = &*master.last_health.lock() {
             export_problems(page, report);

@@ -19,13 +19,13 @@ use batcher::Batcher;
 use cache_waits::{CacheMark, CacheWakers};
 use common::limits::ELECTION_MS_MAX;
 use common::metrics::SharedHistogram;
-use common::wire::client_master::RepairItem;
 use common::{ClientId, Code, Secret, SessionId, StoreId, Time};
 use futures::{FutureExt, StreamExt};
 use group_watch::GroupWatch;
 use lock_waits::LockQueues;
 use master_core::leader::{EvictionStep, Heartbeat, Leadership, PROPOSAL_TIMEOUT, RenewedLease};
 use master_core::members::{Member, Members};
+use master_core::planner::PendingRepair;
 use master_core::{AccessCommand, Command, LogCommand, Metadata, Reply};
 use observations::Observations;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -77,7 +77,7 @@ pub struct Leader {
     pub raft: Raft,
     pub state: SharedState,
     /// The chunks in need of repair, and their number, as of the last round of repair.
-    pub repairs: Mutex<(Vec<RepairItem>, u64)>,
+    pub repairs: Mutex<(Vec<PendingRepair>, u64)>,
     /// The chunks that are not stored as their erasure policy says, once this leader has examined all.
     pub awaiting_conversion: Mutex<Option<Vec<common::wire::erasure::WaitingChunks>>>,
     pub observations: Observations,

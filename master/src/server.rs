@@ -29,6 +29,7 @@ use first_version::FirstVersion;
 use last_use::LastUses;
 use load_history::LoadHistories;
 use master_core::Metadata;
+use master_core::findings::Findings;
 use metrics::Counters;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
@@ -172,7 +173,7 @@ impl Master {
     ///
     /// # Errors
     /// This master is not the leader, or no majority follows it.
-    pub async fn health_report(&self) -> Result<HealthReport, NotServing> {
+    pub async fn health_findings(&self) -> Result<Findings, NotServing> {
         let (state, live) = self.live_stores().await?;
         let scrubs = self.load_histories.scrubs(Instant::now(), |id| live.contains(&id));
         let scrubs = scrubs.iter().map(|scrub| (scrub.store, (scrub.scrubbed_ms, scrub.period_ms))).collect();
@@ -180,7 +181,7 @@ impl Master {
         for (id, master) in view.masters.iter_mut().filter(|(_, master)| master.silent_ms.is_some()) {
             master.refusal = self.peers.dial_error_of(*id);
         }
-        let report = common_net::task::spawn_blocking(move || state.health().report(&view)).await;
+        let report = common_net::task::spawn_blocking(move || state.health().findings(&view)).await;
         report.map_err(|_| NotServing { code: Code::Unavailable, leader: None })
     }
 }

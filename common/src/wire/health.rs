@@ -3,6 +3,7 @@
 pub mod events;
 pub mod stops;
 
+use crate::problem::{ItemContent, ProblemCode};
 use bincode::{Decode, Encode};
 
 /// Maximum number of affected items that a problem names.
@@ -51,19 +52,25 @@ pub struct Problem {
 }
 
 impl Problem {
+    /// The kind of problem. `None` if only later builds know it.
+    pub fn known_code(&self) -> Option<ProblemCode> {
+        ProblemCode::from_name(&self.code)
+    }
+
+    /// Whether the problem is of this kind.
+    pub fn is(&self, code: ProblemCode) -> bool {
+        self.code == code.name()
+    }
+
     /// Whether `items` is known to contain no file names.
     pub fn names_no_files(&self) -> bool {
+        // Codes that begin like this are about servers, also in later builds.
         let of_servers =
             ["STORE_", "DISK_", "MASTER", "RACK", "SPACE_", "SERVERS_", "SCRUB_", "CLOCKS_", "VERSIONS_"];
-        let others = [
-            "CORRUPTION",
-            "REPAIR_STALLED",
-            "REPLICAS_FEW",
-            "ADDRESS_LOCAL",
-            "SNAPSHOTS_MANY",
-            crate::no_leader::CODE,
-        ];
-        of_servers.iter().any(|start| self.code.starts_with(start)) || others.contains(&self.code.as_str())
+        match self.known_code() {
+            Some(code) => code.item_content() == ItemContent::NoPaths,
+            None => of_servers.iter().any(|start| self.code.starts_with(start)),
+        }
     }
 }
 

@@ -12,8 +12,11 @@ pub use load::LoadHistory;
 use crate::small_map::SmallMap;
 use crate::{ClientScope, Metadata, ROOT, page};
 use bincode::{Decode, Encode};
+use common::problem::ProblemCode;
 use common::wire::health::Severity;
-use common::wire::health::events::{EVENTS_MAX, Event, EventKind, EventNote, EventPage, EventQuery};
+use common::wire::health::events::{
+    EVENTS_MAX, Event, EventKind, EventNote, EventPage, EventQuery, RESTORED_EVENT,
+};
 use common::{Feature, FileId};
 use std::ops::Bound;
 
@@ -24,17 +27,37 @@ const EVENTS_PER_SOURCE: usize = 500;
 /// Maximum number of events in a reply.
 const PAGE_EVENTS_MAX: usize = 1000;
 
-/// The code of a problem, and its object.
-pub type ProblemKey = (String, String);
+/// Identifies a problem from its beginning to its end. It is stored as text, as in [`EventNote`], because a
+/// leader of a later build can record codes that this one does not know.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct ProblemKey {
+    pub code: String,
+    pub object: String,
+}
 
-/// Groups events for eviction: their code, and their actor or else their object.
-type EventSource = (String, String);
+impl ProblemKey {
+    pub(crate) fn of(note: &EventNote) -> ProblemKey {
+        ProblemKey { code: note.code.clone(), object: note.object.clone() }
+    }
+
+    pub(crate) fn known_code(&self) -> Option<ProblemCode> {
+        ProblemCode::from_name(&self.code)
+    }
+}
+
+/// Groups events for eviction.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct EventSource {
+    code: String,
+    actor_or_object: String,
+}
 
 fn source(note: &EventNote) -> EventSource {
     // `QUOTA_LOW` events count as one source: they have no actor, and one client could cause them for many
     // quotas.
-    let has_object = note.actor.is_empty() && note.code != "QUOTA_LOW";
-    (note.code.clone(), if has_object { note.object.clone() } else { note.actor.clone() })
+    let has_object = note.actor.is_empty() && note.problem_code() != Some(ProblemCode::QuotaLow);
+    let actor_or_object = if has_object { note.object.clone() } else { note.actor.clone() };
+    EventSource { code: note.code.clone(), actor_or_object }
 }
 
 #[derive(Clone, Debug, Encode, Decode)]
@@ -110,8 +133,8 @@ impl Events {
     }
 
     /// The log's time at which the oldest open problem with this code began.
-    pub(crate) fn problem_since(&self, code: &str) -> Option<u64> {
-        self.open.iter().filter(|((of, _), _)| of == code).map(|(_, open)| open.since_ns).min()
+    pub(crate) fn problem_since(&self, code: ProblemCode) -> Option<u64> {
+        self.open.iter().filter(|(key, _)| key.code == code.name()).map(|(_, open)| open.since_ns).min()
     }
 
     pub fn page(&self, viewer: EventViewer, query: EventQuery) -> EventPage {
@@ -131,7 +154,7 @@ impl Events {
     /// Records an event. The beginning and the end of a problem count once, however often leaders propose
     /// them.
     pub(crate) fn add(&mut self, note: &EventNote, roots: Vec<FileId>, wall_ns: i64, clock_ns: u64) {
-        let key = (note.code.clone(), note.object.clone());
+        let key = ProblemKey::of(note);
         match (note.kind, self.open.get(&key).copied()) {
             (EventKind::ProblemBegan(severity), Some(open)) if severity <= open.severity => return,
             (EventKind::ProblemBegan(severity), open) => {
@@ -210,7 +233,7 @@ impl Metadata {
                 "the masters were restored from {from}; what that did not contain is missing here, too"
             );
             self.events.add(
-                &EventNote::new(EventKind::Cluster, "RESTORED", "", &text),
+                &EventNote::new(EventKind::Cluster, RESTORED_EVENT, "", &text),
                 vec![],
                 wall_ns,
                 self.clock_ns,

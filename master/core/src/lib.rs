@@ -40,12 +40,12 @@ pub use image::{PART_BYTES_MAX, backup, bounded_parts, disk_budget, recovery};
 pub use leader::decisions::Decision;
 pub use leader::failure_detector::{FailureDetector, FailureKind, StoreLiveness, Verdict};
 pub use leader::health::conditions::StoreConditions;
+pub use leader::health::findings;
 pub use leader::health::{CORRUPTION_WINDOW_MS, HealthCheck, LeaderView, MasterView};
 pub use leader::members;
 pub use namespace::ledger::crowded::{ReclaimFinding, ReclaimSearch};
 pub use namespace::sizes::{largest_entries, paths_of_directories};
 pub use namespace::unnamed::{orphan_cutoff_ns, report_cutoff_ns};
-pub use planner::{BUSY_TEXT, OLD_COPY_DOWN_TEXT, REPLICA_DOWN_TEXT};
 pub use policies::survey::survey_policies;
 pub use requests::command;
 pub use requests::command::{

@@ -25,16 +25,9 @@ pub use traffic::Traffic;
 pub use view::{KnownStores, StoreView};
 
 use crate::{Chunk, ChunkStores, Metadata};
+use common::wire::client_master::RepairItem;
 use common::{ChunkHandle, Code, Feature, Mutant, StoreId};
 use spread::Spread;
-
-/// The reason shown while a repair waits for other copies to finish.
-pub const BUSY_TEXT: &str = "the stores it could go to have enough to do";
-/// The reason shown while a repair waits for a replica that is down but not considered dead. After `DEAD_MS`,
-/// that means maintenance.
-pub const REPLICA_DOWN_TEXT: &str = "a member is down, and may be back soon";
-/// The reason shown while a repair waits for a store with an old copy to return.
-pub const OLD_COPY_DOWN_TEXT: &str = "a store that holds an old copy is down, and may be back soon";
 
 /// How a chunk differs from what it should be, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,7 +88,7 @@ pub enum BlockReason {
     InProgress,
     /// Other copies have to end first.
     Busy,
-    /// One of the chunk's stores is down, but not yet considered dead.
+    /// One of the chunk's stores is down, but not considered dead. After `DEAD_MS`, that means maintenance.
     ReplicaDown,
     /// A store with an old copy is down, but not yet considered dead.
     OldCopyDown,
@@ -123,9 +116,9 @@ impl BlockReason {
     pub fn text(self) -> &'static str {
         match self {
             BlockReason::InProgress => "",
-            BlockReason::Busy => BUSY_TEXT,
-            BlockReason::ReplicaDown => REPLICA_DOWN_TEXT,
-            BlockReason::OldCopyDown => OLD_COPY_DOWN_TEXT,
+            BlockReason::Busy => "the stores it could go to have enough to do",
+            BlockReason::ReplicaDown => "a member is down, and may be back soon",
+            BlockReason::OldCopyDown => "a store that holds an old copy is down, and may be back soon",
             BlockReason::NoReplica => "no replica is live: a server that has one must be started",
             BlockReason::FewStrips => "too few strips are live: a server that has one must be started",
             BlockReason::RebuildFailed => "its last rebuild found too many strips damaged, or a full disk",
@@ -150,6 +143,20 @@ impl BlockReason {
     pub fn is_transient(self) -> bool {
         matches!(self, BlockReason::InProgress | BlockReason::Busy)
     }
+
+    /// Whether the wait needs no remedy: copies end, and a store that is down returns or is considered dead.
+    pub fn ends_by_itself(self) -> bool {
+        self.is_transient() || matches!(self, BlockReason::ReplicaDown | BlockReason::OldCopyDown)
+    }
+}
+
+/// A chunk that waits for its repair.
+#[derive(Clone, Debug)]
+pub struct PendingRepair {
+    /// What administrators are shown.
+    pub item: RepairItem,
+    /// The reason that `item.why` puts into words.
+    pub blocked_by: Option<BlockReason>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 //! stores report to it.
 
 use crate::leader::Leader;
+use common::problem::ProblemCode;
 use common::wire::chunk_master::condition::{FaultRecord, OutageCause, StoreCondition};
 use common::wire::health::events::EventNote;
 use common::{ChunkHandle, Epoch, StoreId};
@@ -75,7 +76,7 @@ struct Observed {
     /// Since when replicas have had to share racks.
     few_racks: Option<Instant>,
     /// The problems that make the next failure costly, by their codes.
-    failure_risks: StartTimes<String>,
+    failure_risks: StartTimes<ProblemCode>,
     /// Stores that went out of service because of their disk.
     out_of_service: BTreeSet<StoreId>,
     /// What stores have reported about themselves.

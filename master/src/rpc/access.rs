@@ -9,6 +9,7 @@ use crate::certificates::enable;
 use crate::raft::members;
 use crate::rpc::slow::RequestTimes;
 use crate::server::callers::PeerConn;
+use common::frozen_text::FrozenText::NeedsCredential;
 use common::limits::{LIST_PAGE_MAX, SESSION_MS};
 use common::wire::access::{AccessReply, AccessRequest, Applicant, MemberItem, Role};
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Mutation};
@@ -69,7 +70,7 @@ impl Rpc {
         match caller {
             // Clients that know no certificates cannot decode `NoRight`.
             PeerIdentity::Open if !self.master.credentials.accept_plain() => {
-                return deny(Code::UnknownVersion, "this cluster needs a credential file");
+                return deny(Code::UnknownVersion, format!("this cluster {NeedsCredential}"));
             }
             // The local state suffices: an open cluster has no authority, and any master may report its own
             // identity.
@@ -78,7 +79,9 @@ impl Rpc {
                 return Ok(None);
             }
             PeerIdentity::Stranger if need != Need::Join => {
-                let why = "this cluster needs a credential file; an administrator makes one with `cairn admin client add`";
+                let why = format!(
+                    "this cluster {NeedsCredential}; an administrator makes one with `cairn admin client add`"
+                );
                 return deny(Code::NoRight, why);
             }
             PeerIdentity::Member { .. } if need == Need::Certificate => {
@@ -276,7 +279,7 @@ impl Rpc {
                     self.certify(AccessCommand::Enroll { server_uuid, key, name }).await
                 }
                 _ if self.leader.state().access().has_authority() => {
-                    deny(Code::UnknownVersion, "this cluster needs a credential file")
+                    deny(Code::UnknownVersion, format!("this cluster {NeedsCredential}"))
                 }
                 _ => deny(Code::Unexpected, "this cluster has no certificates"),
             };

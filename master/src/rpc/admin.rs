@@ -36,8 +36,9 @@ impl Rpc {
                 report.target = damaged.map(|(id, _)| *id).or(report.target);
             }
         }
-        let (items, _) = &*self.leader.repairs.lock();
-        report.lacking = items.iter().find(|i| i.handle == handle).map(|i| (i.ms, i.why.clone()));
+        let (repairs, _) = &*self.leader.repairs.lock();
+        let pending = repairs.iter().find(|repair| repair.item.handle == handle);
+        report.lacking = pending.map(|repair| (repair.item.ms, repair.item.why.clone()));
         Ok(MasterReply::Explained(report))
     }
 
@@ -82,7 +83,7 @@ impl Rpc {
     /// The problems of the cluster. A client that is limited to a directory does not learn the names of files
     /// elsewhere.
     pub(super) async fn limited_health_report(&self, is_limited: bool) -> RpcResult {
-        let mut report = self.master.health_report().await?;
+        let mut report = self.master.health_findings().await?.into_report();
         if is_limited {
             report.problems.iter_mut().for_each(|problem| problem.items.clear());
         }

@@ -166,7 +166,8 @@ impl Rpc {
                 .await
             }
             MasterRequest::Repairs => {
-                let (items, count) = self.leader.repairs.lock().clone();
+                let (repairs, count) = self.leader.repairs.lock().clone();
+                let items = repairs.into_iter().map(|repair| repair.item).collect();
                 self.query(|_| Ok(MasterReply::Repairs { items, count })).await
             }
             MasterRequest::Erasure { path } => self.erasure_report(&path).await,

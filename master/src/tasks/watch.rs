@@ -5,8 +5,9 @@ use crate::server::Master;
 use common::Principal;
 use common::load::Load;
 use common::wire::figures::FIGURES_MS;
-use common::wire::health::events::{EventKind, EventNote};
+use common::wire::health::events::{EventKind, EventNote, LEADER_EVENT};
 use master_core::Command;
+use master_core::findings::Findings;
 use master_core::leader::ProblemWatch;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,8 +19,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const REPORT_PAUSE_FACTOR: u32 = 50;
 /// How often a follower checks whether it has become the leader.
 const FOLLOWER_PAUSE: Duration = Duration::from_millis(200);
-/// The code of the event that a master has become the leader.
-const LEADER_EVENT: &str = "LEADER";
 
 /// Spaces the reports by their cost, which is the shortest of their recent durations. The others include waits
 /// for followers and for a busy host. A long pause after each of those would hide short outages.
@@ -63,9 +62,9 @@ async fn monitor_term(master: &Master, term: u64) {
         // A new leader first waits for the stores' heartbeats. Without a quorum there is no report.
         let is_known = master.live_stores().await.is_ok();
         let began = Instant::now();
-        let report = if is_known { master.health_report().await.ok() } else { None };
+        let report = if is_known { master.health_findings().await.ok() } else { None };
         let pause = pace.pause_after(began.elapsed());
-        master.last_health.lock().clone_from(&report);
+        *master.last_health.lock() = report.clone().map(Findings::into_report);
         if let Some(report) = report {
             if master.keeps_events() {
                 problems.set_open_problems(master.leader.state().events().open_problems());

@@ -4,6 +4,7 @@
 use crate::connection::local_socket;
 use crate::connection::stream::{self, ReadHalf, WriteHalf};
 use crate::{Credential, Credentials, Frame, ReadFrame, TLS_FIRST_BYTE, Tls, read_frame_if, serve_handshake};
+use common::frozen_text::FrozenText::NeedsCredential;
 use common::wire::frame::Kind;
 use common::wire::{self, Caller, Hello, HelloOk};
 use common::{ClusterId, Code, PeerIdentity, Principal, PublicKey, Refusal};
@@ -48,7 +49,9 @@ pub(crate) async fn greet(
     let is_hello = |kind| if kind == Kind::Hello { Ok(()) } else { Err(Code::Unexpected) };
     let (hello, process) = match read_frame_if(read, is_hello).await {
         ReadFrame::Frame(_) if caller == PeerIdentity::Open && !credentials.accept_plain() => {
-            let why = "this cluster needs a credential file; an administrator makes one with `cairn admin client add`";
+            let why = format!(
+                "this cluster {NeedsCredential}; an administrator makes one with `cairn admin client add`"
+            );
             (Err(Refusal::new(Code::UnknownVersion, why)), 0)
         }
         ReadFrame::Frame(frame) => (check_hello(&frame, cluster, &caller), frame.header.request),

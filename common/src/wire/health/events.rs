@@ -1,6 +1,7 @@
 //! Events: what has happened to a cluster, and who has changed it. The masters keep the last ones.
 
 use super::Severity;
+use crate::problem::{ProblemCode, Subject};
 use bincode::{Decode, Encode};
 use std::fmt;
 
@@ -8,6 +9,13 @@ use std::fmt;
 pub const EVENTS_MAX: usize = 10_000;
 /// Maximum length of each text of an event, in bytes.
 const TEXT_BYTES_MAX: usize = 500;
+
+/// The code of the event that a master has become the leader.
+pub const LEADER_EVENT: &str = "LEADER";
+/// The code of the event that the maintenance of a server has begun or ended.
+pub const MAINTENANCE_EVENT: &str = "MAINTENANCE";
+/// The code of the event that the masters were restored.
+pub const RESTORED_EVENT: &str = "RESTORED";
 
 /// The category of an event, which determines who may see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -59,15 +67,24 @@ pub struct EventNote {
 impl EventNote {
     /// A note without an actor.
     pub fn new(kind: EventKind, code: &str, object: &str, text: &str) -> EventNote {
-        let (actor, from) = Default::default();
         EventNote {
             kind,
             code: code.into(),
             object: one_line(object),
-            actor,
-            actor_addr: from,
+            actor: String::new(),
+            actor_addr: String::new(),
             text: one_line(text),
         }
+    }
+
+    /// The event's problem. `None` for other events, and for problems that only later builds know.
+    pub fn problem_code(&self) -> Option<ProblemCode> {
+        ProblemCode::from_name(&self.code)
+    }
+
+    /// The store, server or directory whose id is the event's object.
+    pub fn subject(&self) -> Option<Subject> {
+        Subject::parse(&self.object)
     }
 
     /// Adds the actor and its address, and prefixes the sentence with the actor's name.

@@ -6,23 +6,33 @@ use common::wire::access::{AccessRequest, Applicant, Role};
 use common::wire::client_master::snapshots::{Adoption, MirrorEvent, SnapshotChange};
 use common::wire::client_master::{MasterChange, MasterRequest, Mutation, Policy, Quota};
 use common::wire::erasure::ErasurePolicy;
-use common::wire::health::events::{EventKind, EventNote};
+use common::wire::health::events::{EventKind, EventNote, MAINTENANCE_EVENT};
 use common::wire::objects::lifecycle::SetLifecycle;
 use common::{FileId, Principal, Refusal};
 use std::fmt::Display;
 
-/// A verb in the past, and its infinitive.
-type Verb = [&'static str; 2];
+/// The forms of a verb for what was done, and for what was requested or refused.
+#[derive(Clone, Copy, Debug)]
+struct Verb {
+    past: &'static str,
+    infinitive: &'static str,
+}
 
-const ADD: Verb = ["added", "add"];
-const BEGIN: Verb = ["began", "begin"];
-const DECLARE: Verb = ["declared", "declare"];
-const DELETE: Verb = ["deleted", "delete"];
-const END: Verb = ["ended", "end"];
-const MAKE: Verb = ["made", "make"];
-const REMOVE: Verb = ["removed", "remove"];
-const REPLACE: Verb = ["replaced", "replace"];
-const SET: Verb = ["set", "set"];
+const ACCEPT: Verb = Verb { past: "accepted", infinitive: "accept" };
+const ADD: Verb = Verb { past: "added", infinitive: "add" };
+const APPLY: Verb = Verb { past: "applied", infinitive: "apply" };
+const BEGIN: Verb = Verb { past: "began", infinitive: "begin" };
+const DECLARE: Verb = Verb { past: "declared", infinitive: "declare" };
+const DELETE: Verb = Verb { past: "deleted", infinitive: "delete" };
+const EMPTY: Verb = Verb { past: "emptied", infinitive: "empty" };
+const END: Verb = Verb { past: "ended", infinitive: "end" };
+const EVICT: Verb = Verb { past: "evicted", infinitive: "evict" };
+const JOIN: Verb = Verb { past: "joined", infinitive: "join" };
+const MAKE: Verb = Verb { past: "made", infinitive: "make" };
+const PROMOTE: Verb = Verb { past: "promoted", infinitive: "promote" };
+const REMOVE: Verb = Verb { past: "removed", infinitive: "remove" };
+const REPLACE: Verb = Verb { past: "replaced", infinitive: "replace" };
+const SET: Verb = Verb { past: "set", infinitive: "set" };
 
 /// An administrative action, as the event log describes it.
 #[derive(Clone, Debug)]
@@ -30,7 +40,7 @@ pub struct AuditedAction {
     kind: EventKind,
     code: &'static str,
     object: String,
-    /// `verb` and `rest` form the event's sentence, without its subject.
+    /// `verb` and `complement` form the event's sentence, without its subject.
     verb: Verb,
     complement: String,
     path: Option<Vec<u8>>,
@@ -71,8 +81,8 @@ fn lifecycle_action(state: &Metadata, set: &SetLifecycle) -> AuditedAction {
 /// Describes the start of a server's maintenance, or its end if `ms` is 0.
 fn maintenance_action(who: Principal, ms: u64) -> AuditedAction {
     match ms {
-        0 => action("MAINTENANCE", who, END, format!("the maintenance of {who}")),
-        ms => action("MAINTENANCE", who, BEGIN, format!("a maintenance of {who} for {}", format_age(ms))),
+        0 => action(MAINTENANCE_EVENT, who, END, format!("the maintenance of {who}")),
+        ms => action(MAINTENANCE_EVENT, who, BEGIN, format!("a maintenance of {who} for {}", format_age(ms))),
     }
 }
 
@@ -126,7 +136,7 @@ impl AuditedAction {
 
     /// The event for the completed action. The caller fills in the actor.
     pub fn done_note(&self) -> EventNote {
-        EventNote::new(self.kind, self.code, &self.object, &format!("{} {}", self.verb[0], self.complement))
+        EventNote::new(self.kind, self.code, &self.object, &format!("{} {}", self.verb.past, self.complement))
     }
 
     /// The event for an action that is requested, but not done yet. The caller fills in the actor.
@@ -135,7 +145,7 @@ impl AuditedAction {
             self.kind,
             self.code,
             &self.object,
-            &format!("asked to {} {}", self.verb[1], self.complement),
+            &format!("asked to {} {}", self.verb.infinitive, self.complement),
         )
     }
 
@@ -144,7 +154,7 @@ impl AuditedAction {
     pub fn refusal_note(action: Option<&AuditedAction>, why: &Refusal) -> EventNote {
         let text = match action {
             Some(AuditedAction { verb, complement: rest, .. }) => {
-                format!("was not allowed to {} {rest}", verb[1])
+                format!("was not allowed to {} {rest}", verb.infinitive)
             }
             None if why.about.is_empty() => format!("was refused: {}", why.code.text()),
             None => format!("was refused: {why}"),
@@ -190,7 +200,7 @@ fn snapshots_action(path: &[u8], change: &SnapshotChange) -> Option<AuditedActio
         SnapshotChange::Mirrors { event, .. } => match (*event)? {
             MirrorEvent::Began => of_directory("MIRROR", BEGIN, "a mirror of"),
             MirrorEvent::Ended => of_directory("MIRROR", END, "a mirror of"),
-            MirrorEvent::Promoted => of_directory("MIRROR", ["promoted", "promote"], "the copy"),
+            MirrorEvent::Promoted => of_directory("MIRROR", PROMOTE, "the copy"),
             MirrorEvent::RollsBack => of_directory("ROLLBACK", BEGIN, "a rollback of"),
         },
     })
@@ -202,7 +212,7 @@ fn mutation_action(mutation: &Mutation) -> Option<AuditedAction> {
         Mutation::DeleteSnapshot { path, name } => {
             snapshot_action("SNAPSHOT_DELETED", DELETE, "", path, name)
         }
-        Mutation::EmptyTrash { .. } => action("TRASH_EMPTIED", "", ["emptied", "empty"], "the trash"),
+        Mutation::EmptyTrash { .. } => action("TRASH_EMPTIED", "", EMPTY, "the trash"),
         Mutation::SetQuota { path, quota: Quota { entries, bytes } } => {
             let limits = comma_separated([
                 bytes.map(format_bytes),
@@ -236,20 +246,15 @@ fn mutation_action(mutation: &Mutation) -> Option<AuditedAction> {
             });
             setting_action("POLICY_SET", "cold label", path, value)
         }
-        Mutation::AdoptPolicy { files, .. } => action(
-            "POLICY_APPLIED",
-            "",
-            ["applied", "apply"],
-            format!("the policy to {} existing files", files.len()),
-        ),
+        Mutation::AdoptPolicy { files, .. } => {
+            action("POLICY_APPLIED", "", APPLY, format!("the policy to {} existing files", files.len()))
+        }
         Mutation::Drain { server, on } => {
             action("DRAIN", server, switch(*on), format!("the drain of {server}"))
         }
         Mutation::Maintain { server, ms } => maintenance_action(Principal::Server(*server), *ms),
         Mutation::MaintainMaster { id, ms } => maintenance_action(Principal::Master(*id), *ms),
-        Mutation::AcceptSize { voters: Some(_) } => {
-            action("SIZE", "", ["accepted", "accept"], "the size of the cluster")
-        }
+        Mutation::AcceptSize { voters: Some(_) } => action("SIZE", "", ACCEPT, "the size of the cluster"),
         Mutation::AcceptSize { voters: None } => {
             action("SIZE", "", END, "the acceptance of the cluster's size")
         }
@@ -258,7 +263,7 @@ fn mutation_action(mutation: &Mutation) -> Option<AuditedAction> {
             action("STORE_FORGOTTEN", store, REMOVE, format!("{store} from the list of stores"))
         }
         Mutation::Evict { holder } => {
-            action("EVICTED", holder, ["evicted", "evict"], format!("the holder of locks {holder}"))
+            action("EVICTED", holder, EVICT, format!("the holder of locks {holder}"))
         }
         _ => return None,
     })
@@ -275,7 +280,6 @@ fn masters_action(change: &MasterChange) -> AuditedAction {
 }
 
 fn access_action(state: &Metadata, request: &AccessRequest) -> Option<AuditedAction> {
-    const JOIN: Verb = ["joined", "join"];
     let rotation = |verb, rest| action("ROTATION", "", verb, rest);
     Some(match request {
         AccessRequest::Join { applicant, .. } => {

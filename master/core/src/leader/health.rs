@@ -2,8 +2,11 @@
 //! list of problems, each with its remedy. Chunks are counted by replica set
 //! (`ChunkIndex`). So the answer takes time by the number of sets, also right after a failure, and not by
 //! the number of chunks.
+//!
+//! `HealthCheck::findings` calls every check. The kinds of problems are a table in `common/src/problem.rs`.
 
 pub(crate) mod conditions;
+pub mod findings;
 mod flapping;
 mod next_failure;
 mod quotas;
@@ -16,15 +19,18 @@ use super::ClockDoubt;
 use crate::chunks::attempts::RepairAttempts;
 use crate::chunks::index::ReplicaSetKey;
 use crate::chunks::table::Chunks;
-use crate::planner::{BUSY_TEXT, OLD_COPY_DOWN_TEXT, REPLICA_DOWN_TEXT};
+use crate::planner::{BlockReason, PendingRepair};
 use crate::tree::Tree;
 use crate::{Access, ChunkStores, Metadata, ROOT, Stores};
+use common::frozen_text::FrozenText;
 use common::limits::{MIN_REPLICAS, REPLICATION_DEFAULT};
+use common::problem::{ProblemCode, Subject};
 use common::wire::chunk_master::condition::OutageCause;
 use common::wire::client_master::{Policy, RepairItem, ReplicaCount, Space};
-use common::wire::health::{HealthReport, PROBLEM_ITEMS_MAX, Problem, Severity};
+use common::wire::health::{HealthReport, PROBLEM_ITEMS_MAX, Severity};
 use common::wire::space::ColdPolicy;
-use common::{ChunkHandle, FileId, ServerId, StoreId};
+use common::{ChunkHandle, FileId, Principal, ServerId, StoreId};
+use findings::{Finding, Findings, Item, problem, problem_of};
 use flapping::FlappingServers;
 use imbl::OrdMap;
 use next_failure::{has_majority_without, host_of, is_loopback};
@@ -92,7 +98,7 @@ pub struct LeaderView {
     /// The masters that vote.
     pub masters: BTreeMap<u64, MasterView>,
     /// Chunks that wait for repair.
-    pub repairs: Vec<RepairItem>,
+    pub repairs: Vec<PendingRepair>,
     /// How long the stores in service have had different builds (`HealthCheck::has_mixed_versions`).
     pub mixed_versions_ms: Option<u64>,
     /// How long little space has been left (`HealthCheck::is_space_low`).
@@ -100,7 +106,7 @@ pub struct LeaderView {
     /// How long replicas have had to share racks (`HealthCheck::has_few_racks`).
     pub few_racks_ms: Option<u64>,
     /// Ages of the problems of `HealthCheck::cost_of_next_failure`, by their codes.
-    pub next_failure_ms: BTreeMap<String, u64>,
+    pub next_failure_ms: BTreeMap<ProblemCode, u64>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -141,7 +147,7 @@ struct AffectedChunks {
 }
 
 impl AffectedChunks {
-    fn problem(self, code: &str, mut remedy: String, view: &LeaderView) -> Option<Problem> {
+    fn problem(self, code: ProblemCode, mut remedy: String, view: &LeaderView) -> Option<Finding> {
         if self.down_stores.iter().any(|id| view.refusing_ms.contains_key(id)) {
             remedy = "Stores of these files refuse the masters. Follow the remedy of MASTERS_OUTDATED, and declare no store lost.".into();
         }
@@ -160,31 +166,6 @@ struct ServerShortage {
     usable: u64,
     /// The placement label that the servers must match.
     label: String,
-}
-
-fn problem(
-    code: &str,
-    severity: Severity,
-    count: u64,
-    ms: u64,
-    mut items: Vec<String>,
-    remedy: impl Into<String>,
-) -> Problem {
-    items.truncate(PROBLEM_ITEMS_MAX);
-    Problem { code: code.into(), severity, items, count, ms, remedy: remedy.into() }
-}
-
-/// A problem of some items, each with its age. `None` if there are no items.
-fn problem_of(
-    code: &str,
-    severity: Severity,
-    items: Vec<(String, u64)>,
-    remedy: impl Into<String>,
-) -> Option<Problem> {
-    let ms = items.iter().map(|(_, ms)| *ms).max()?;
-    let count = items.len() as u64;
-    let names = items.into_iter().map(|(name, _)| name).collect();
-    Some(problem(code, severity, count, ms, names, remedy))
 }
 
 /// The argument for a suggested command: the id if there is exactly one, otherwise the placeholder `or`.
@@ -258,7 +239,7 @@ impl HealthCheck<'_> {
 
     /// The problems of the cluster, critical ones first; the number of chunks by wanted and live replicas;
     /// and the space that is left for files.
-    pub fn report(&self, view: &LeaderView) -> HealthReport {
+    pub fn findings(&self, view: &LeaderView) -> Findings {
         let (space, is_full) = self.space_for_files();
         let mut problems = Vec::from_iter(self.outdated_masters(view));
         problems.extend(self.chunk_problems(view));
@@ -289,13 +270,18 @@ impl HealthCheck<'_> {
         common::cold::sort_by_key(&mut problems, |problem| Reverse(problem.severity));
         let counts = self.chunks.replica_counts(|store| !view.down_ms.contains_key(&store));
         let chunks = counts.into_iter().map(|c| (c.want, c.live, c.chunks)).collect();
-        HealthReport { problems, chunks, usable_free: space.free }
+        Findings { problems, chunks, usable_free: space.free }
     }
 
-    fn outdated_masters(&self, view: &LeaderView) -> Option<Problem> {
+    /// The findings as clients get them.
+    pub fn report(&self, view: &LeaderView) -> HealthReport {
+        self.findings(view).into_report()
+    }
+
+    fn outdated_masters(&self, view: &LeaderView) -> Option<Finding> {
         let stores = self.with_store_names(view.refusing_ms.iter().map(|(id, ms)| (*id, *ms)));
         let remedy = "These stores refuse the masters, which lack changes that were acknowledged: a master was started from an old copy of its directory, or has lost the end of its log. Stop all masters, and start or restore them from the newest directory (docs/backup.md).";
-        problem_of("MASTERS_OUTDATED", Severity::Critical, stores, remedy)
+        problem_of(ProblemCode::MastersOutdated, Severity::Critical, stores, remedy)
     }
 
     /// The policy of the root directory, and the number of replicas that it wants.
@@ -353,7 +339,7 @@ impl HealthCheck<'_> {
     }
 
     /// Directories whose label has little or no space left.
-    fn label_space_problem(&self, view: &LeaderView) -> Option<Problem> {
+    fn label_space_problem(&self, view: &LeaderView) -> Option<Finding> {
         let mut items = vec![];
         let mut is_full = false;
         for (policy, Space { free, total }) in self.labels_low_on_space() {
@@ -363,23 +349,23 @@ impl HealthCheck<'_> {
             is_full |= is_for_new_files && self.stores.space_for(least.into(), &policy).free == 0;
             let label = policy.label.unwrap_or_default();
             let item = format!("label {label}: {} of {} MiB free", free >> 20, total >> 20);
-            items.push((item, view.low_space_ms.unwrap_or(0)));
+            items.push((Item::from(item), view.low_space_ms.unwrap_or(0)));
         }
         let (code, severity, cost) = if is_full {
             (
-                "SPACE_FULL",
+                ProblemCode::SpaceFull,
                 Severity::Critical,
                 "No new chunk can be stored in directories with these labels. ",
             )
         } else {
-            ("SPACE_LOW", Severity::Warning, "")
+            (ProblemCode::SpaceLow, Severity::Warning, "")
         };
         let remedy = "Start or add servers within the labels, delete files there, or change the label with `cairn admin policy`.";
         problem_of(code, severity, items, format!("{cost}{remedy}"))
     }
 
     /// Chunks that are lost, that cannot be read, or that have a single live replica.
-    fn chunk_problems(&self, view: &LeaderView) -> Vec<Problem> {
+    fn chunk_problems(&self, view: &LeaderView) -> Vec<Finding> {
         let [mut lost, mut unavailable, mut single] = <[AffectedChunks; 3]>::default();
         for (of, chunks) in self.chunks.index().counts() {
             let holders = self.chunks.holders_of(of);
@@ -425,9 +411,9 @@ impl HealthCheck<'_> {
             )
         };
         let all = [
-            lost.problem("DATA_LOST", restore, view),
-            unavailable.problem("DATA_UNAVAILABLE", start, view),
-            single.problem("ONE_REPLICA", start_others, view),
+            lost.problem(ProblemCode::DataLost, restore, view),
+            unavailable.problem(ProblemCode::DataUnavailable, start, view),
+            single.problem(ProblemCode::OneReplica, start_others, view),
         ];
         all.into_iter().flatten().collect()
     }
@@ -507,34 +493,40 @@ impl HealthCheck<'_> {
         format!("{id}{server}{}", self.location_of_store(id))
     }
 
-    fn with_store_names(&self, stores: impl Iterator<Item = (StoreId, u64)>) -> Vec<(String, u64)> {
-        stores.map(|(id, ms)| (self.name_of_store(id), ms)).collect()
+    fn store_item(&self, id: StoreId) -> Item {
+        Item::of(Subject::Store(id), self.name_of_store(id))
+    }
+
+    fn with_store_names(&self, stores: impl Iterator<Item = (StoreId, u64)>) -> Vec<(Item, u64)> {
+        stores.map(|(id, ms)| (self.store_item(id), ms)).collect()
     }
 
     /// Chunks that should have got other replicas long ago, although a live one could be copied.
-    fn stalled_repair(&self, view: &LeaderView) -> Option<Problem> {
+    fn stalled_repair(&self, view: &LeaderView) -> Option<Finding> {
         // A chunk with a replica on every server waits because the cluster is small, which is another
         // problem.
         let servers = self.servers_in_use();
         let wanted = self.highest_replication();
-        let is_stalled = |item: &&RepairItem| {
+        let is_stalled = |repair: &&PendingRepair| {
+            let item = &repair.item;
             let is_everywhere = servers < wanted && u64::from(item.live) >= servers;
-            let continues = ["", BUSY_TEXT, REPLICA_DOWN_TEXT, OLD_COPY_DOWN_TEXT].contains(&&*item.why);
+            let continues = repair.blocked_by.is_none_or(BlockReason::ends_by_itself);
             let waits = item.target.is_none() && !continues && !is_everywhere;
             waits && item.ms >= REPAIR_STALLED_MS && item.live > 0
         };
-        let mut stalled: Vec<&RepairItem> = view.repairs.iter().filter(is_stalled).collect();
+        let mut stalled: Vec<&RepairItem> =
+            view.repairs.iter().filter(is_stalled).map(|repair| &repair.item).collect();
         common::cold::sort_by_key(&mut stalled, |item| Reverse(item.ms));
         // Cut off the advice after the `;` of a refusal, which is meant for users, not administrators.
         let why = stalled.first()?.why.split(';').next().unwrap_or_default();
         let remedy = format!(
             "Their repair waits: {why}. Start the servers that are down, free space on full ones, or add one; `cairn admin repair` shows each chunk."
         );
-        let items = stalled.iter().map(|item| (item.handle.to_string(), item.ms)).collect();
-        problem_of("REPAIR_STALLED", Severity::Warning, items, remedy)
+        let items = stalled.iter().map(|item| (Item::from(item.handle.to_string()), item.ms)).collect();
+        problem_of(ProblemCode::RepairStalled, Severity::Warning, items, remedy)
     }
 
-    fn corruption_problem(&self, view: &LeaderView) -> Option<Problem> {
+    fn corruption_problem(&self, view: &LeaderView) -> Option<Finding> {
         let most = view.corrupt_counts.values().map(|(copies, _)| *copies).max()?;
         let (severity, remedy) = if most >= CORRUPT_COPIES_MAX {
             let bad = view.corrupt_counts.iter().filter(|(_, (copies, _))| *copies >= CORRUPT_COPIES_MAX);
@@ -552,12 +544,12 @@ impl HealthCheck<'_> {
         let mut stores: Vec<_> = view.corrupt_counts.iter().collect();
         common::cold::sort_by_key(&mut stores, |(_, (copies, _))| Reverse(*copies));
         let items = self.with_store_names(stores.into_iter().map(|(id, (_, ms))| (*id, *ms)));
-        problem_of("CORRUPTION", severity, items, remedy)
+        problem_of(ProblemCode::Corruption, severity, items, remedy)
     }
 
     /// Corrupt copies that are not replaced, because no other replica is live, or no store could take a new
     /// one.
-    fn lasting_corruption(&self, view: &LeaderView) -> Option<Problem> {
+    fn lasting_corruption(&self, view: &LeaderView) -> Option<Finding> {
         let members =
             |handle| self.chunks.get(&handle).map_or(&[][..], |chunk| self.chunks.holders(chunk).replicas());
         // Only a few chunks are moved at a time. While any corrupt copy is being replaced, the rest are just
@@ -578,27 +570,41 @@ impl HealthCheck<'_> {
         let name = |(store, handle): &(StoreId, ChunkHandle)| {
             format!("{} on {}", self.name_of_file(*handle), self.name_of_store(*store))
         };
-        let items = copies.iter().take(PROBLEM_ITEMS_MAX).map(name).collect();
+        let items: Vec<String> = copies.iter().take(PROBLEM_ITEMS_MAX).map(name).collect();
         let remedy = "Cairn cannot replace these damaged copies. Start the servers that are down, or add one. Files with a single replica are damaged for good: restore them from a backup, and empty the trash with `cairn admin empty-trash`.";
         let ms = ages.into_iter().max()?;
-        Some(problem("CORRUPTION_STAYS", Severity::Critical, copies.len() as u64, ms, items, remedy))
+        Some(problem(
+            ProblemCode::CorruptionStays,
+            Severity::Critical,
+            copies.len() as u64,
+            ms,
+            items,
+            remedy,
+        ))
     }
 
     /// Replicas that match their checksums, but not each other. Only an audit can tell which of them is
     /// wrong.
-    fn different_replicas(&self, view: &LeaderView) -> Option<Problem> {
+    fn different_replicas(&self, view: &LeaderView) -> Option<Finding> {
         let chunks = &view.different_replicas;
         let count = chunks.len() as u64;
         let ms = *chunks.values().max()?;
         let files: BTreeSet<String> =
             chunks.keys().take(PROBLEM_ITEMS_MAX).map(|handle| self.name_of_file(*handle)).collect();
         let remedy = "Replicas of these files have different data, so they are not coded, and a read may return either. Run `cairn admin audit PATH` for each; with `--repair` it replaces a replica that the majority disagrees with.";
-        Some(problem("REPLICAS_DIFFER", Severity::Critical, count, ms, files.into_iter().collect(), remedy))
+        Some(problem(
+            ProblemCode::ReplicasDiffer,
+            Severity::Critical,
+            count,
+            ms,
+            Vec::from_iter(files),
+            remedy,
+        ))
     }
 
     /// Stores that are down or slow, except those that an administrator expects to be: in maintenance,
     /// declared lost, or fully drained.
-    fn store_problems(&self, view: &LeaderView) -> impl Iterator<Item = Problem> {
+    fn store_problems(&self, view: &LeaderView) -> impl Iterator<Item = Finding> {
         let holds_chunks =
             |id: StoreId| self.chunks.sets().any(|(holders, _)| holders.stores().contains(&id));
         let is_expected = |id: StoreId| {
@@ -644,21 +650,41 @@ impl HealthCheck<'_> {
             self.server_argument(slow.iter().map(|(id, _)| *id))
         );
         let problems = [
-            problem_of("DISK_FAILED", Severity::Warning, self.with_store_names(failed.into_iter()), replace),
-            problem_of("STORE_DOWN", Severity::Warning, self.with_store_names(down.into_iter()), start),
-            problem_of("STORE_DOWN", Severity::Warning, self.with_store_names(revoked.into_iter()), forget),
-            problem_of("DISK_SLOW", Severity::Warning, self.with_store_names(slow.into_iter()), check),
+            problem_of(
+                ProblemCode::DiskFailed,
+                Severity::Warning,
+                self.with_store_names(failed.into_iter()),
+                replace,
+            ),
+            problem_of(
+                ProblemCode::StoreDown,
+                Severity::Warning,
+                self.with_store_names(down.into_iter()),
+                start,
+            ),
+            problem_of(
+                ProblemCode::StoreDown,
+                Severity::Warning,
+                self.with_store_names(revoked.into_iter()),
+                forget,
+            ),
+            problem_of(
+                ProblemCode::DiskSlow,
+                Severity::Warning,
+                self.with_store_names(slow.into_iter()),
+                check,
+            ),
             flapping.problem(self.state, view),
         ];
         self.explained_outages(explained, view).into_iter().chain(problems.into_iter().flatten())
     }
 
-    fn late_scrubs(&self, view: &LeaderView) -> Option<Problem> {
+    fn late_scrubs(&self, view: &LeaderView) -> Option<Finding> {
         let limit = |period_ms: u64| (period_ms / 2).saturating_add(period_ms).max(SCRUB_LATE_MIN_MS);
         let late = view.scrubs.iter().filter(|(_, (ms, period_ms))| *ms >= limit(*period_ms));
         let items = self.with_store_names(late.map(|(id, (ms, _))| (*id, *ms)));
         let remedy = "These stores have not checked all their data in time. Look whether the disk is overloaded, or the chunkserver is often restarted: then the check begins again.";
-        problem_of("SCRUB_LATE", Severity::Warning, items, remedy)
+        problem_of(ProblemCode::ScrubLate, Severity::Warning, items, remedy)
     }
 
     /// The stores in service, by chunkserver version. `down` says how long stores have been down. Restarting
@@ -677,15 +703,16 @@ impl HealthCheck<'_> {
         self.stores_by_version(down).len() > 1
     }
 
-    fn mixed_versions(&self, view: &LeaderView) -> Option<Problem> {
+    fn mixed_versions(&self, view: &LeaderView) -> Option<Finding> {
         let ms = view.mixed_versions_ms.filter(|ms| *ms >= MIXED_VERSIONS_MS)?;
         let versions = self.stores_by_version(&view.down_ms);
         let (most, _) = versions.iter().max_by_key(|(_, stores)| stores.len())?;
         let others = versions.iter().filter(|(version, _)| *version != most);
-        let item = |version: &str, id: StoreId| (format!("{}: {version}", self.name_of_store(id)), ms);
+        let item =
+            |version: &str, id: StoreId| (Item::from(format!("{}: {version}", self.name_of_store(id))), ms);
         let items = others.flat_map(|(version, ids)| ids.iter().map(move |id| item(version, *id))).collect();
         let remedy = format!("Most chunkservers have version {most}. Install one version on all servers.");
-        problem_of("VERSIONS_MIXED", Severity::Warning, items, remedy)
+        problem_of(ProblemCode::VersionsMixed, Severity::Warning, items, remedy)
     }
 }
 
@@ -694,15 +721,20 @@ fn capitalized(text: &str) -> String {
     first.to_ascii_uppercase() + rest
 }
 
+fn master_item(id: u64, master: &MasterView, detail: &str) -> Item {
+    let text = format!("{}{}{detail}", FrozenText::MasterAt(id), master.addr);
+    Item::of(Subject::Server(Principal::Master(id)), text)
+}
+
 /// Masters that do not answer, or have another state. Without a majority there is no leader, and so no
 /// report.
-fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
+fn master_problems(view: &LeaderView) -> impl Iterator<Item = Finding> {
     // The masters, and the id for a command if there is only one.
-    let list = |age: fn(&MasterView) -> Option<u64>| -> (Vec<(String, u64)>, String) {
+    let list = |age: fn(&MasterView) -> Option<u64>| -> (Vec<(Item, u64)>, String) {
         let item = |(id, master): (&u64, &MasterView)| {
             let ms = age(master)?;
             let why = master.refusal.as_ref().map_or(String::new(), |why| format!(" ({why})"));
-            Some((*id, (format!("m{id} at {}{why}", master.addr), ms)))
+            Some((*id, (master_item(*id, master, &why), ms)))
         };
         let (ids, items): (Vec<u64>, _) = view.masters.iter().filter_map(item).unzip();
         (items, sole_id_or(ids, "ID"))
@@ -747,23 +779,25 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
     let clock = |(id, master): (&u64, &MasterView)| {
         let (ahead_s, ms) = master.clock_skew?;
         let direction = if ahead_s < 0 { "behind" } else { "ahead of" };
-        Some((format!("m{id} at {}: {} s {direction} the leader", master.addr, ahead_s.unsigned_abs()), ms))
+        let skew = format!(": {} s {direction} the leader", ahead_s.unsigned_abs());
+        Some((master_item(*id, master, &skew), ms))
     };
     let pause = view.clock_doubt.map(|(doubt, ms)| {
         let (why, how_long) = match doubt {
             ClockDoubt::Disputed => ("disagree on the time", "until most of them agree"),
             ClockDoubt::Jumped => ("have seen their time jump by more than a day", "for an hour"),
         };
-        (format!("masters {why}: lifecycle rules and snapshot schedules pause {how_long}"), ms)
+        let text = format!("masters {why}: lifecycle rules and snapshot schedules pause {how_long}");
+        (Item::of(Subject::AllMasters, text), ms)
     });
     let clocks = pause.into_iter().chain(view.masters.iter().filter_map(clock)).collect();
     let synchronize = "Run an NTP client on all masters; `timedatectl` shows its state. Files get the time on which most masters agree.";
     let problems = [
-        problem_of("MASTERS_DIFFER", Severity::Critical, differ, replace),
-        problem_of("MASTER_DOWN", severity, silent, start),
-        problem_of("MASTER_BEHIND", severity, behind, check),
-        problem_of("MASTER_FULL", full_severity, full, free),
-        problem_of("CLOCKS_DIFFER", Severity::Warning, clocks, synchronize),
+        problem_of(ProblemCode::MastersDiffer, Severity::Critical, differ, replace),
+        problem_of(ProblemCode::MasterDown, severity, silent, start),
+        problem_of(ProblemCode::MasterBehind, severity, behind, check),
+        problem_of(ProblemCode::MasterFull, full_severity, full, free),
+        problem_of(ProblemCode::ClocksDiffer, Severity::Warning, clocks, synchronize),
     ];
     problems.into_iter().flatten()
 }
@@ -772,7 +806,7 @@ fn is_low_space(space: &Space) -> bool {
     space.free == 0 || u128::from(space.free) * 100 < u128::from(space.total) * SPACE_LOW_PERCENT
 }
 
-fn few_servers_problem(few: ServerShortage, view: &LeaderView) -> Option<Problem> {
+fn few_servers_problem(few: ServerShortage, view: &LeaderView) -> Option<Finding> {
     let ms = view.low_space_ms.unwrap_or(0);
     let ServerShortage { needed, usable, label } = few;
     let (racks, or_change) = if label.is_empty() {
@@ -790,15 +824,18 @@ fn few_servers_problem(few: ServerShortage, view: &LeaderView) -> Option<Problem
     let remedy = format!(
         "No new chunk can be placed: that takes {needed} {servers}{racks}, up and not drained. {bring_back} or add servers{or_change}."
     );
-    Some(problem("SERVERS_FEW", Severity::Critical, 1, ms, vec![found], remedy))
+    Some(problem(ProblemCode::ServersFew, Severity::Critical, 1, ms, vec![found], remedy))
 }
 
-fn space_problem(space: &Space, is_full: bool, view: &LeaderView) -> Option<Problem> {
+fn space_problem(space: &Space, is_full: bool, view: &LeaderView) -> Option<Finding> {
     if !is_low_space(space) {
         return None;
     }
-    let (code, severity) =
-        if is_full { ("SPACE_FULL", Severity::Critical) } else { ("SPACE_LOW", Severity::Warning) };
+    let (code, severity) = if is_full {
+        (ProblemCode::SpaceFull, Severity::Critical)
+    } else {
+        (ProblemCode::SpaceLow, Severity::Warning)
+    };
     let free = format!("{} of {} MiB free", space.free >> 20, space.total >> 20);
     let cost = match (is_full, space.free, space.total) {
         (true, _, 0) => "The stores are too small for any chunk. ",

@@ -1,121 +1,80 @@
 //! Turns the reports on the cluster's health into events: when a problem begins, and when it ends.
 
+use super::health::findings::{Finding, Findings};
 use crate::events::ProblemKey;
+use common::frozen_text::FrozenText;
+use common::problem::{EventWording, ProblemCode, Subject};
+use common::wire::health::Severity;
 use common::wire::health::events::{EventKind, EventNote};
-use common::wire::health::{HealthReport, Problem, Severity, UNSEEN_PROBLEM_TEXT};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Event code for under-replicated chunks. The health report omits them while their repair progresses, but
-/// the event log records them.
-const REPLICAS_MISSING: &str = "REPLICAS_MISSING";
 
 #[derive(Clone, Debug, Default)]
 struct ProblemSet {
     /// The note for the beginning of each problem.
     problems: BTreeMap<ProblemKey, (Severity, EventNote)>,
     /// The codes of which the report has not named all objects.
-    incomplete_codes: BTreeSet<String>,
+    incomplete_codes: BTreeSet<ProblemCode>,
 }
 
 impl ProblemSet {
-    fn of(report: &HealthReport) -> ProblemSet {
+    fn of(report: &Findings) -> ProblemSet {
         let mut found = ProblemSet::default();
         for problem in &report.problems {
-            let Problem { code, severity, items, count, .. } = problem;
-            let Some(predicate) = item_suffix(code) else {
-                found.add(*severity, code, "", &problem_text(problem));
-                continue;
-            };
-            for item in items {
-                let object = match code.as_str() {
-                    // Identify the directory by its id, which survives a rename.
-                    "QUOTA_LOW" | "MIRROR_LATE" | "TRANSFER_STOPPED" => {
-                        item.rsplit_once("): ").and_then(|(directory, _)| directory.rsplit('(').next())
-                    }
-                    _ => item.split(' ').next(),
-                };
-                found.add(*severity, code, object.unwrap_or(item), &format!("{item}{predicate}"));
-            }
-            if *count > items.len() as u64 {
-                found.incomplete_codes.insert(code.clone());
-                found.add(
-                    *severity,
-                    code,
-                    "",
-                    &format!("{count} have this problem, and only {} are named", items.len()),
-                );
-            }
+            found.add(problem);
         }
-        let lacking = report.chunks.iter().filter(|(want, live, _)| live < want).map(|(.., chunks)| chunks);
-        if let lacking @ 1.. = lacking.sum() {
-            found.add(
-                Severity::Warning,
-                REPLICAS_MISSING,
-                "",
-                &format!("{} too few live replicas", chunks_have_text(lacking)),
-            );
+
+        // Reports omit under-replicated chunks while their repair progresses, but the event log has them.
+        let lacking = report.chunks.iter().filter(|(want, live, _)| live < want);
+        let count: u64 = lacking.map(|(.., chunks)| chunks).sum();
+        if count > 0 {
+            found.add(&Finding {
+                code: ProblemCode::ReplicasMissing,
+                severity: Severity::Warning,
+                items: vec![],
+                count,
+                ms: 0,
+                remedy: String::new(),
+            });
         }
         found
     }
 
-    fn add(&mut self, severity: Severity, code: &str, object: &str, text: &str) {
-        let note = EventNote::new(EventKind::ProblemBegan(severity), code, object, text);
-        self.problems.insert((note.code.clone(), note.object.clone()), (severity, note));
+    fn add(&mut self, problem: &Finding) {
+        let what = match (problem.code.event_wording(), problem.count) {
+            (EventWording::PerItem(predicate), _) => return self.add_each_item(problem, predicate),
+            (EventWording::ChunksHave(what), 1) => format!("1 chunk has {what}"),
+            (EventWording::ChunksHave(what), count) => format!("{count} chunks have {what}"),
+            (EventWording::Whole(sentence), _) => sentence.to_owned(),
+        };
+        let items: Vec<&str> = problem.items.iter().map(|item| item.text.as_str()).collect();
+        let text = if items.is_empty() { what } else { format!("{what}: {}", items.join(", ")) };
+        self.add_note(problem, None, &text);
+    }
+
+    fn add_each_item(&mut self, problem: &Finding, predicate: &str) {
+        for item in &problem.items {
+            self.add_note(problem, item.subject, &format!("{}{predicate}", item.text));
+        }
+
+        let named = problem.items.len() as u64;
+        if problem.count > named {
+            self.incomplete_codes.insert(problem.code);
+            let text = format!("{} have this problem, and only {named} are named", problem.count);
+            self.add_note(problem, None, &text);
+        }
+    }
+
+    fn add_note(&mut self, problem: &Finding, subject: Option<Subject>, text: &str) {
+        let object = subject.map_or(String::new(), |subject| subject.to_string());
+        let note =
+            EventNote::new(EventKind::ProblemBegan(problem.severity), problem.code.name(), &object, text);
+        self.problems.insert(ProblemKey::of(&note), (problem.severity, note));
     }
 
     fn rules_out(&self, key: &ProblemKey) -> bool {
-        !self.problems.contains_key(key) && !self.incomplete_codes.contains(&key.0)
+        let may_be_unnamed = key.known_code().is_some_and(|code| self.incomplete_codes.contains(&code));
+        !self.problems.contains_key(key) && !may_be_unnamed
     }
-}
-
-/// For problems that get an event per item: the text that follows the item's name.
-fn item_suffix(code: &str) -> Option<&'static str> {
-    Some(match code {
-        "STORE_DOWN" => " is down",
-        "DISK_FAILED" => " is out of service because of its disk",
-        "DISK_SLOW" => " is slow or unreachable again and again",
-        "CORRUPTION" => " has had damaged copies",
-        "DISK_ERRORS" => " has had repeated errors of its disk",
-        "STORE_NO_DESCRIPTORS" => " is out of service for lack of file descriptors",
-        "SERVERS_FLAPPING" => " is down again and again",
-        "STORE_UNREACHABLE" => "",
-        "SCRUB_LATE" => " has not checked all its data in time",
-        "MASTER_DOWN" => " does not answer",
-        "MASTER_BEHIND" => " runs, but does not keep up with the log",
-        "MASTER_FULL" => " has a full disk",
-        "MASTERS_DIFFER" => " has another state than the leader",
-        "CLOCKS_DIFFER" | "QUOTA_LOW" | "MIRROR_LATE" | "TRANSFER_STOPPED" => "",
-        _ => return None,
-    })
-}
-
-fn chunks_have_text(count: u64) -> String {
-    if count == 1 { "1 chunk has".into() } else { format!("{count} chunks have") }
-}
-
-fn problem_text(Problem { code, items, count, .. }: &Problem) -> String {
-    let what = match code.as_str() {
-        "ONE_REPLICA" => format!("{} a single live replica", chunks_have_text(*count)),
-        "DATA_UNAVAILABLE" => format!("{} no live replica", chunks_have_text(*count)),
-        "DATA_LOST" => format!("{} lost all replicas", chunks_have_text(*count)),
-        "REPAIR_STALLED" => format!("{} waited long for a repair", chunks_have_text(*count)),
-        "CORRUPTION_STAYS" => "damaged copies cannot be replaced".into(),
-        "REPLICAS_DIFFER" => "replicas have different data".into(),
-        "SPACE_FULL" => "no new chunk can be stored".into(),
-        "SPACE_LOW" => "little space is left".into(),
-        "SERVERS_FEW" => "too few servers are up for new chunks".into(),
-        "MASTERS_OUTDATED" => "stores refuse the masters, which lack acknowledged changes".into(),
-        "MASTERS_FEW" => "the failure of one master or host would stop the cluster".into(),
-        "REPLICAS_FEW" => "the cluster has too few chunkservers".into(),
-        "RACKS_FEW" => "replicas have to share racks".into(),
-        "RACK_FULL" => "racks are nearly full".into(),
-        "RACK_CROWDED" => "racks have too many strips of a chunk".into(),
-        "VERSIONS_MIXED" => "chunkservers have different versions".into(),
-        "SNAPSHOTS_MANY" => "few more snapshots can be taken".into(),
-        "ADDRESS_LOCAL" => "servers have loopback addresses".into(),
-        _ => "health reports a problem".into(),
-    };
-    if items.is_empty() { what } else { format!("{what}: {}", items.join(", ")) }
 }
 
 /// Tracks the health problems within one term. A problem begins or ends when two reports in a row agree on
@@ -137,7 +96,7 @@ impl ProblemWatch {
     }
 
     /// The events for the problems that begin or end with this report.
-    pub fn on_report(&mut self, report: &HealthReport) -> Vec<EventNote> {
+    pub fn on_report(&mut self, report: &Findings) -> Vec<EventNote> {
         let now = ProblemSet::of(report);
         let mut notes = vec![];
         if let Some(last) = &self.last_report {
@@ -167,12 +126,12 @@ impl ProblemWatch {
 /// The event for the end of a problem. A new leader that never saw the problem only says so, and does not
 /// claim that it is over.
 fn end_note(key: &ProblemKey, was_seen: bool) -> EventNote {
-    let (code, object) = key;
+    let ProblemKey { code, object } = key;
     let of = if object.is_empty() { String::new() } else { format!(" for {object}") };
-    let text = match (code.as_str(), was_seen) {
-        (REPLICAS_MISSING, _) => "all chunks have their live replicas again".into(),
+    let text = match (key.known_code(), was_seen) {
+        (Some(ProblemCode::ReplicasMissing), _) => "all chunks have their live replicas again".into(),
         (_, true) => format!("health no longer reports {code}{of}"),
-        (_, false) => format!("{UNSEEN_PROBLEM_TEXT} {code}{of}"),
+        (_, false) => format!("{} {code}{of}", FrozenText::UnseenProblem),
     };
     EventNote::new(EventKind::ProblemEnded, code, object, &text)
 }

@@ -2,7 +2,9 @@
 //! server.
 
 use crate::http::html::text::{counted, with_commas};
+use common::frozen_text::FrozenText;
 use common::load::Load;
+use common::problem::ProblemCode;
 use common::wire::StoreInfo;
 use common::wire::client_master::RepairItem;
 use common::wire::client_master::snapshots::MirrorStatus;
@@ -189,10 +191,10 @@ pub fn title_of(problem: &Problem) -> String {
 impl ClusterReport {
     /// The state of a master in a word, and whether it needs attention.
     pub fn state_of_master(&self, id: u64, votes: bool) -> (&'static str, bool) {
-        let name = format!("m{id} at ");
-        for (code, state) in [("MASTER_DOWN", "down"), ("MASTER_BEHIND", "behind")] {
-            let problems = self.health.problems.iter().filter(|problem| problem.code == code);
-            if problems.flat_map(|problem| &problem.items).any(|item| item.starts_with(&name)) {
+        let name = FrozenText::MasterAt(id);
+        for (code, state) in [(ProblemCode::MasterDown, "down"), (ProblemCode::MasterBehind, "behind")] {
+            let problems = self.health.problems.iter().filter(|problem| problem.is(code));
+            if problems.flat_map(|problem| &problem.items).any(|item| name.marks(item)) {
                 return (state, true);
             }
         }

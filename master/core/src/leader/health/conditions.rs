@@ -4,6 +4,7 @@
 use super::flapping::server_of_outage;
 use super::{CORRUPT_COPIES_MAX, CORRUPTION_WINDOW_MS, LeaderView};
 use crate::Metadata;
+use common::problem::{ProblemCode, Subject};
 use common::wire::chunk_master::condition::{Fault, FaultRecord, OutageCause, StoreCondition};
 use common::wire::health::Severity;
 use common::wire::health::events::EventNote;
@@ -87,8 +88,8 @@ impl StoreConditions {
         let is_planned = match server {
             Principal::Master(id) => state.stores.maintained_masters(now_ns).any(|(other, _)| other == id),
             Principal::Server(_) | Principal::Client(_) => {
-                store_named(&note.object).and_then(|id| self.cause_of(id, now_ns))
-                    == Some(OutageCause::Stopped)
+                matches!(note.subject(), Some(Subject::Store(id))
+                    if self.cause_of(id, now_ns) == Some(OutageCause::Stopped))
             }
         };
         if is_planned {
@@ -136,16 +137,19 @@ impl StoreConditions {
     /// Upholds the warnings of earlier leaders for stores that have not brought their faults: those that are
     /// down, run an earlier build, or could not save them.
     fn inherit_warnings(&self, view: &mut LeaderView, state: &Metadata) {
-        for ((code, object), severity) in state.events.open_problems() {
-            let (counts, least) = match (code.as_str(), severity) {
-                ("CORRUPTION", Severity::Critical) => (&mut view.corrupt_counts, CORRUPT_COPIES_MAX),
-                ("CORRUPTION", Severity::Warning) => (&mut view.corrupt_counts, 1),
-                ("DISK_ERRORS", _) => (&mut view.disk_error_counts, DISK_ERRORS_MAX),
+        for (key, severity) in state.events.open_problems() {
+            let Some(code) = key.known_code() else { continue };
+            let (counts, least) = match (code, severity) {
+                (ProblemCode::Corruption, Severity::Critical) => {
+                    (&mut view.corrupt_counts, CORRUPT_COPIES_MAX)
+                }
+                (ProblemCode::Corruption, Severity::Warning) => (&mut view.corrupt_counts, 1),
+                (ProblemCode::DiskErrors, _) => (&mut view.disk_error_counts, DISK_ERRORS_MAX),
                 _ => continue,
             };
-            let Some(since_ns) = state.events.problem_since(&code) else { continue };
+            let Some(since_ns) = state.events.problem_since(code) else { continue };
             let age_ms = view.now_ns.saturating_sub(since_ns) / 1_000_000;
-            if let Some(store) = store_named(&object)
+            if let Some(Subject::Store(store)) = Subject::parse(&key.object)
                 && is_listed(state, store)
                 && !self.faults.contains_key(&store)
                 && age_ms < CORRUPTION_WINDOW_MS
@@ -154,11 +158,6 @@ impl StoreConditions {
             }
         }
     }
-}
-
-/// The store that is the object of an event.
-pub(super) fn store_named(object: &str) -> Option<StoreId> {
-    object.strip_prefix('s')?.parse().ok().map(StoreId)
 }
 
 fn is_listed(state: &Metadata, store: StoreId) -> bool {

@@ -1,11 +1,11 @@
 //! Finds servers that are down again and again, each time too briefly for an alert. The outages are read from
 //! the replicated events, so every leader finds the same servers.
 
-use super::conditions::store_named;
-use super::{LeaderView, problem_of, sole_id_or};
+use super::{Finding, Item, LeaderView, problem_of, sole_id_or};
 use crate::Metadata;
-use common::wire::health::events::{EventKind, EventNote};
-use common::wire::health::{Problem, Severity};
+use common::problem::{ProblemCode, Subject};
+use common::wire::health::Severity;
+use common::wire::health::events::{EventKind, EventNote, LEADER_EVENT, MAINTENANCE_EVENT};
 use common::{Principal, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,7 +59,7 @@ impl FlappingServers {
         state.store(store).is_some_and(|store| self.0.contains_key(&Principal::Server(store.server)))
     }
 
-    pub(super) fn problem(&self, state: &Metadata, view: &LeaderView) -> Option<Problem> {
+    pub(super) fn problem(&self, state: &Metadata, view: &LeaderView) -> Option<Finding> {
         // A master that was removed has no address, and is left out.
         let address = |server: Principal| match server {
             Principal::Master(id) => view.masters.get(&id).map(|master| master.addr.clone()),
@@ -69,29 +69,27 @@ impl FlappingServers {
             }
             Principal::Client(_) => None,
         };
-        let items = self
-            .0
-            .iter()
-            .filter_map(|(server, ms)| Some((format!("{server} at {}", address(*server)?), *ms)));
+        let items = self.0.iter().filter_map(|(server, ms)| {
+            let text = format!("{server} at {}", address(*server)?);
+            Some((Item::of(Subject::Server(*server), text), *ms))
+        });
         let remedy = format!(
             "These servers were down several times within an hour; `cairn admin events` says when. Check their links with `ip -s link`, and their logs for crashes. The warning ends {} min after the last outage, or when you announce the repair with `cairn admin maintenance {}`.",
             LASTS_MS / 60_000,
             sole_id_or(self.0.keys(), "SERVER")
         );
-        problem_of("SERVERS_FLAPPING", Severity::Warning, items.collect(), remedy)
+        problem_of(ProblemCode::ServersFlapping, Severity::Warning, items.collect(), remedy)
     }
 }
 
 /// The server that is down, if an event is the beginning of its outage.
 pub(super) fn server_of_outage(note: &EventNote, state: &Metadata) -> Option<Principal> {
-    match (note.kind, note.code.as_str()) {
-        (EventKind::ProblemBegan(_), "STORE_DOWN") => {
-            let store = store_named(&note.object).filter(|id| !state.is_declared_lost(*id))?;
+    let EventKind::ProblemBegan(_) = note.kind else { return None };
+    match (note.problem_code()?, note.subject()?) {
+        (ProblemCode::StoreDown, Subject::Store(store)) if !state.is_declared_lost(store) => {
             Some(Principal::Server(state.store(store)?.server))
         }
-        (EventKind::ProblemBegan(_), "MASTER_DOWN") => {
-            note.object.strip_prefix('m')?.parse().ok().map(Principal::Master)
-        }
+        (ProblemCode::MasterDown, Subject::Server(master @ Principal::Master(_))) => Some(master),
         _ => None,
     }
 }
@@ -110,8 +108,10 @@ fn recent_outages(state: &Metadata, wall_ns: i64) -> Vec<Outage<'_>> {
     for (note, age_ms) in recent.into_iter().rev() {
         let key = (&note.code, &note.object);
         match (note.kind, note.code.as_str()) {
-            (EventKind::Cluster, "LEADER") => election_age_ms = age_ms,
-            (EventKind::Change, "MAINTENANCE") => outages.retain(|old| old.server.to_string() != note.object),
+            (EventKind::Cluster, LEADER_EVENT) => election_age_ms = age_ms,
+            (EventKind::Change, MAINTENANCE_EVENT) => {
+                outages.retain(|old| note.subject() != Some(Subject::Server(old.server)))
+            }
             (EventKind::ProblemEnded, _) => _ = open.remove(&key),
             _ => {}
         }

@@ -2,11 +2,12 @@
 //! servers have addresses that only their own machine reaches. An administrator can accept the size of a
 //! small cluster.
 
-use super::{HealthCheck, LeaderView, problem, short_list};
+use super::{Finding, HealthCheck, LeaderView, problem, short_list};
 use crate::ChunkStores;
 use crate::stores::AcceptedClusterSize;
 use common::limits::MIN_REPLICAS;
-use common::wire::health::{Problem, Severity};
+use common::problem::ProblemCode;
+use common::wire::health::Severity;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -43,7 +44,7 @@ impl HealthCheck<'_> {
 
     /// The problems that make the next failure cost more than a pause. Servers that are down count as present
     /// here, because they are problems of their own.
-    pub fn cost_of_next_failure(&self, view: &LeaderView) -> Vec<Problem> {
+    pub fn cost_of_next_failure(&self, view: &LeaderView) -> Vec<Finding> {
         let all = [
             self.few_masters_problem(view),
             self.few_replicas_problem(),
@@ -51,9 +52,9 @@ impl HealthCheck<'_> {
             self.crowded_racks(),
             self.loopback_problem(view),
         ];
-        let with_age = |found: Problem| {
+        let with_age = |found: Finding| {
             let ms = view.next_failure_ms.get(&found.code).copied().unwrap_or(0);
-            Problem { ms, ..found }
+            Finding { ms, ..found }
         };
         all.into_iter().flatten().map(with_age).collect()
     }
@@ -91,7 +92,7 @@ impl HealthCheck<'_> {
     }
 
     /// Reports if the failure of one master, or of one host with several, would leave no majority.
-    fn few_masters_problem(&self, view: &LeaderView) -> Option<Problem> {
+    fn few_masters_problem(&self, view: &LeaderView) -> Option<Finding> {
         let voters = view.masters.len();
         if voters == 0 || self.stores.tables().accepted_size.is_some_and(|size| voters as u64 >= size.voters)
         {
@@ -119,13 +120,14 @@ impl HealthCheck<'_> {
         let remedy = format!(
             "{cost}: `cairn admin token --master` prints the token with which they join.{first} {ACCEPT_SIZE_HINT}"
         );
-        let items = view.masters.iter().map(|(id, master)| format!("m{id} at {}", master.addr)).collect();
-        Some(problem("MASTERS_FEW", Severity::Warning, voters as u64, 0, items, remedy))
+        let items: Vec<String> =
+            view.masters.iter().map(|(id, master)| format!("m{id} at {}", master.addr)).collect();
+        Some(problem(ProblemCode::MastersFew, Severity::Warning, voters as u64, 0, items, remedy))
     }
 
     /// Chunks cannot get all their replicas, or writes would wait after the failure of one server. An
     /// administrator who asks for a single replica knows the cost.
-    fn few_replicas_problem(&self) -> Option<Problem> {
+    fn few_replicas_problem(&self) -> Option<Finding> {
         let servers = self.servers_in_use();
         let wanted = self.highest_replication();
         let least = MIN_REPLICAS as u64;
@@ -149,12 +151,12 @@ impl HealthCheck<'_> {
             "{lack}{cost}Add a chunkserver: `cairn admin token` prints the token with which it joins. {ACCEPT_SIZE_HINT}"
         );
         let found = format!("{servers} of {needed} servers");
-        Some(problem("REPLICAS_FEW", Severity::Warning, 1, 0, vec![found], remedy))
+        Some(problem(ProblemCode::ReplicasFew, Severity::Warning, 1, 0, vec![found], remedy))
     }
 
     /// Reports racks that hold more strips of a chunk than its parity covers. That happens if a repair or
     /// drain found no other rack, or racks were renamed.
-    fn crowded_racks(&self) -> Option<Problem> {
+    fn crowded_racks(&self) -> Option<Finding> {
         let mut crowded = BTreeMap::<&str, u64>::new();
         for (holders, chunks) in self.chunks.sets() {
             let ChunkStores::Strips { stores, code } = holders else { continue };
@@ -173,11 +175,11 @@ impl HealthCheck<'_> {
             Start or add a server in another rack, and the strips move there.";
         let chunks = crowded.values().sum::<u64>();
         let racks = crowded.keys().map(|rack| rack.to_string()).collect::<Vec<_>>();
-        (chunks > 0).then(|| problem("RACK_CROWDED", Severity::Warning, chunks, 0, racks, remedy))
+        (chunks > 0).then(|| problem(ProblemCode::RackCrowded, Severity::Warning, chunks, 0, racks, remedy))
     }
 
     /// Servers with a loopback address, in a cluster that other machines are meant to reach.
-    fn loopback_problem(&self, view: &LeaderView) -> Option<Problem> {
+    fn loopback_problem(&self, view: &LeaderView) -> Option<Finding> {
         let stores = || self.stores.in_use().filter(|(_, store)| store.session().is_some());
         let of_stores =
             stores().map(|(_, store)| (store.server.to_string(), store.register.addr.to_string()));
@@ -197,6 +199,6 @@ impl HealthCheck<'_> {
             short_list(servers)
         );
         let count = items.len() as u64;
-        (count > 0).then(|| problem("ADDRESS_LOCAL", severity, count, 0, items, remedy))
+        (count > 0).then(|| problem(ProblemCode::AddressLocal, severity, count, 0, items, remedy))
     }
 }

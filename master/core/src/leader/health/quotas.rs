@@ -1,15 +1,15 @@
 //! Finds quotas that are nearly used up.
 
-use super::{LeaderView, problem};
+use super::{Finding, Item, LeaderView, problem};
 use crate::Metadata;
 use common::FileId;
+use common::problem::{ProblemCode, Subject};
 use common::units::format_bytes;
 use common::wire::client_master::Quota;
-use common::wire::health::{PROBLEM_ITEMS_MAX, Problem, Severity};
+use common::wire::health::{PROBLEM_ITEMS_MAX, Severity};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-const PROBLEM_CODE: &str = "QUOTA_LOW";
 /// A quota is nearly used up from this share on, in percent.
 const WARN_USED_PERCENT: u128 = 90;
 
@@ -23,7 +23,7 @@ fn use_of_quota(state: &Metadata, directory: FileId, quota: &Quota) -> Option<(u
     share(counted.bytes, quota.bytes, true).max(share(counted.entries.into(), quota.entries, false))
 }
 
-pub(super) fn low_quotas(state: &Metadata, view: &LeaderView) -> Option<Problem> {
+pub(super) fn low_quotas(state: &Metadata, view: &LeaderView) -> Option<Finding> {
     let used = state.quotas.iter().filter_map(|(id, quota)| Some((*id, use_of_quota(state, *id, quota)?)));
     let mut low: Vec<_> =
         used.filter(|(id, (percent, ..))| *percent >= WARN_USED_PERCENT && state.tree.is_live(*id)).collect();
@@ -37,15 +37,14 @@ pub(super) fn low_quotas(state: &Metadata, view: &LeaderView) -> Option<Problem>
     let paths: BTreeMap<FileId, Vec<u8>> = state.tree.paths_of(&directories).collect();
     let items = low.iter().filter_map(|(id, (percent, max, is_bytes))| {
         let max = if *is_bytes { format_bytes(*max) } else { format!("{max} entries") };
-        Some(format!(
-            "{} ({id}): {percent} % of the quota of {max} is used",
-            String::from_utf8_lossy(paths.get(id)?)
-        ))
+        let path = String::from_utf8_lossy(paths.get(id)?);
+        let text = format!("{path} ({id}): {percent} % of the quota of {max} is used");
+        Some(Item::of(Subject::Directory(*id), text))
     });
     let ms = state
         .events
-        .problem_since(PROBLEM_CODE)
+        .problem_since(ProblemCode::QuotaLow)
         .map_or(0, |since_ns| view.now_ns.saturating_sub(since_ns) / 1_000_000);
     let remedy = "Programs get errors when a quota is used up. Delete files there, or raise it with `cairn admin quota DIRECTORY`.";
-    Some(problem(PROBLEM_CODE, Severity::Warning, count, ms, items.collect(), remedy))
+    Some(problem(ProblemCode::QuotaLow, Severity::Warning, count, ms, Vec::from_iter(items), remedy))
 }

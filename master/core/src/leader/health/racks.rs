@@ -1,11 +1,12 @@
 //! Finds the labels in use whose replicas have to share racks, because their racks are too few or too full.
 
-use super::{HealthCheck, LeaderView, is_low_space, problem, short_list};
+use super::{Finding, HealthCheck, LeaderView, is_low_space, problem, short_list};
 use crate::ROOT;
 use common::StoreId;
 use common::limits::REPLICATION_DEFAULT;
+use common::problem::ProblemCode;
 use common::wire::client_master::Policy;
-use common::wire::health::{Problem, Severity};
+use common::wire::health::Severity;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The items of a problem with these racks of a label.
@@ -62,8 +63,8 @@ impl HealthCheck<'_> {
         self.few_racks_problem(&LeaderView::default()).is_some()
     }
 
-    pub(super) fn few_racks_problem(&self, view: &LeaderView) -> Option<Problem> {
-        let mut items = vec![];
+    pub(super) fn few_racks_problem(&self, view: &LeaderView) -> Option<Finding> {
+        let mut items: Vec<String> = vec![];
         let mut most_wanted = None;
         let mut has_label = false;
         for (label, policy) in self.labels_in_use() {
@@ -85,13 +86,13 @@ impl HealthCheck<'_> {
         );
         let count = items.len() as u64;
         let ms = view.few_racks_ms.unwrap_or(0);
-        Some(problem("RACKS_FEW", Severity::Warning, count, ms, items, remedy))
+        Some(problem(ProblemCode::RacksFew, Severity::Warning, count, ms, items, remedy))
     }
 
     /// Reports the labels whose servers have space for new chunks, but in too few racks.
-    pub(super) fn full_racks(&self) -> Option<Problem> {
+    pub(super) fn full_racks(&self) -> Option<Finding> {
         // The free bytes across racks and across servers, of the label with the fewest.
-        let mut items = vec![];
+        let mut items: Vec<String> = vec![];
         let mut least = None;
         for (label, policy) in self.labels_in_use() {
             let replicas = self.stores.replicas_for(&policy);
@@ -113,6 +114,6 @@ impl HealthCheck<'_> {
         let remedy = format!(
             "New chunks will {when} have several replicas in one rack, so the failure of that rack would make writes wait. In this way, {mib} MiB can still be stored. Add a server or a disk to the full racks, or delete files."
         );
-        Some(problem("RACK_FULL", Severity::Warning, items.len().max(1) as u64, 0, items, remedy))
+        Some(problem(ProblemCode::RackFull, Severity::Warning, items.len().max(1) as u64, 0, items, remedy))
     }
 }

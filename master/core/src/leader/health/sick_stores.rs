@@ -1,16 +1,17 @@
 //! Problems of stores whose chunkserver runs, so that starting it is no remedy.
 
 use super::conditions::DISK_ERRORS_MAX;
-use super::{HealthCheck, LeaderView, problem_of, short_list};
+use super::{Finding, HealthCheck, Item, LeaderView, problem_of, short_list};
 use common::StoreId;
+use common::problem::ProblemCode;
 use common::wire::chunk_master::condition::OutageCause;
-use common::wire::health::{Problem, Severity};
+use common::wire::health::Severity;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What health says of one cause of outages.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Advice {
-    code: &'static str,
+    code: ProblemCode,
     remedy: &'static str,
     /// The remedy as a clause that the names of servers complete.
     step: &'static str,
@@ -20,17 +21,17 @@ struct Advice {
 fn advice_for(store: StoreId, view: &LeaderView) -> Option<Advice> {
     match view.outage_causes.get(&store)? {
         OutageCause::DiskStalled => Some(Advice {
-            code: "DISK_FAILED",
+            code: ProblemCode::DiskFailed,
             remedy: "Check the disk with `dmesg`, `iostat -x` and `smartctl`: the chunkserver runs, but the disk hangs. The store returns by itself when the disk answers. If it does not, replace the disk (docs/replace.md).",
             step: "check the hung disk of",
         }),
         OutageCause::NoDescriptors => Some(Advice {
-            code: "STORE_NO_DESCRIPTORS",
+            code: ProblemCode::StoreNoDescriptors,
             remedy: "The chunkserver runs, but has no file descriptors left. Raise its limit on open files: at once with `prlimit`, and for good with `LimitNOFILE`. If the whole host has none left, raise `fs.file-max`. The store then returns by itself.",
             step: "raise the limit on open files of",
         }),
         OutageCause::ThreadStuck => Some(Advice {
-            code: "STORE_DOWN",
+            code: ProblemCode::StoreDown,
             remedy: "The chunkserver runs, but the thread of this store, or one of its lanes, does not answer. Check the load and the memory of its host, and look for blocked tasks with `dmesg`.",
             step: "check the load and the memory of",
         }),
@@ -45,11 +46,11 @@ pub(super) fn is_explained(store: StoreId, view: &LeaderView) -> bool {
 
 impl HealthCheck<'_> {
     /// One problem for each cause that chunkservers have given for these stores, which come with their ages.
-    pub(super) fn explained_outages(&self, down: Vec<(StoreId, u64)>, view: &LeaderView) -> Vec<Problem> {
-        let mut items: BTreeMap<Advice, Vec<(String, u64)>> = BTreeMap::new();
+    pub(super) fn explained_outages(&self, down: Vec<(StoreId, u64)>, view: &LeaderView) -> Vec<Finding> {
+        let mut items: BTreeMap<Advice, Vec<(Item, u64)>> = BTreeMap::new();
         for (id, ms) in down {
             if let Some(advice) = advice_for(id, view) {
-                items.entry(advice).or_default().push((self.name_of_store(id), ms));
+                items.entry(advice).or_default().push((self.store_item(id), ms));
             }
         }
         items
@@ -71,10 +72,10 @@ impl HealthCheck<'_> {
 
     /// Disks that fail repeatedly. Their stores are opened again each time, so `DISK_FAILED` is too short for
     /// an alert.
-    pub(super) fn repeated_disk_errors(&self, view: &LeaderView) -> Option<Problem> {
+    pub(super) fn repeated_disk_errors(&self, view: &LeaderView) -> Option<Finding> {
         let bad = view.disk_error_counts.iter().filter(|(_, (errors, _))| *errors >= DISK_ERRORS_MAX);
         let items = self.with_store_names(bad.map(|(id, (_, ms))| (*id, *ms)));
         let remedy = "Errors of the disk have taken the store out of service several times within a day. The chunkserver's log names them. Check the cable, and the disk with `dmesg` and `smartctl`, and replace it (docs/replace.md).";
-        problem_of("DISK_ERRORS", Severity::Warning, items, remedy)
+        problem_of(ProblemCode::DiskErrors, Severity::Warning, items, remedy)
     }
 }

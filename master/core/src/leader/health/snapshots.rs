@@ -1,18 +1,19 @@
 //! Finds mirrors that lag and transfers that have stopped, and warns before no snapshot can be taken any more.
 
-use super::{LeaderView, problem};
+use super::{Finding, Item, LeaderView, problem};
 use crate::Metadata;
 use crate::snapshots::transfers;
 use common::FileId;
 use common::limits::SNAPSHOTS_MAX;
+use common::problem::{ProblemCode, Subject};
 use common::units::{format_age, printable};
 use common::wire::client_master::snapshots::{MirrorRole, MirrorStatus};
-use common::wire::health::{PROBLEM_ITEMS_MAX, Problem, Severity};
+use common::wire::health::{PROBLEM_ITEMS_MAX, Severity};
 
 /// The share of the snapshots, or of their numbers, from which on health warns, in percent.
 const WARN_USED_PERCENT: u64 = 90;
 
-pub(super) fn late_mirrors(state: &Metadata, view: &LeaderView) -> Option<Problem> {
+pub(super) fn late_mirrors(state: &Metadata, view: &LeaderView) -> Option<Finding> {
     let mut late: Vec<_> = state.mirrors_without_paths(view.wall_ns).filter(MirrorStatus::is_late).collect();
     let count = late.len() as u64;
     let ms = late.iter().map(|late| late.age_ms - 3 * late.mirror.period_ms).max()?;
@@ -22,24 +23,26 @@ pub(super) fn late_mirrors(state: &Metadata, view: &LeaderView) -> Option<Proble
         let direction = if mirror.role == MirrorRole::Copy { "from" } else { "to" };
         let path = printable(path);
         let age = format_age(*age_ms);
-        if mirror.latest.is_none() {
-            return format!("{path} ({directory}): its mirror has no complete copy after {age}");
-        }
-        format!("{path} ({directory}): the mirror {direction} {} is {age} behind", mirror.peer)
+        let text = match mirror.latest {
+            None => format!("{path} ({directory}): its mirror has no complete copy after {age}"),
+            Some(_) => {
+                format!("{path} ({directory}): the mirror {direction} {} is {age} behind", mirror.peer)
+            }
+        };
+        Item::of(Subject::Directory(*directory), text)
     });
     let remedy = "Check that `cairn mirror` runs, and read its log. If the mirror is not needed any more, type `cairn \
                   mirror end DIRECTORY`.";
-    Some(problem("MIRROR_LATE", Severity::Warning, count, ms, items.collect(), remedy))
+    Some(problem(ProblemCode::MirrorLate, Severity::Warning, count, ms, Vec::from_iter(items), remedy))
 }
 
-pub(super) fn stopped_transfers(state: &Metadata, view: &LeaderView) -> Option<Problem> {
-    const CODE: &str = "TRANSFER_STOPPED";
+pub(super) fn stopped_transfers(state: &Metadata, view: &LeaderView) -> Option<Finding> {
+    const CODE: ProblemCode = ProblemCode::TransferStopped;
     let all = Some(transfers::abandoned(state, view.now_ns)).filter(|all| !all.is_empty())?;
     let items = state.tree.paths_of(&all[..all.len().min(PROBLEM_ITEMS_MAX)]).map(|(directory, path)| {
-        format!(
-            "{} ({directory}): a transfer or a rollback is half done, and has no process",
-            printable(&path)
-        )
+        let path = printable(&path);
+        let text = format!("{path} ({directory}): a transfer or a rollback is half done, and has no process");
+        Item::of(Subject::Directory(directory), text)
     });
     let remedy = "Type its command again, or start its mirror. Only if the source is lost or the rollback is not \
                   wanted, `cairn mirror end DIRECTORY` gives it up, or says how to.";
@@ -48,17 +51,17 @@ pub(super) fn stopped_transfers(state: &Metadata, view: &LeaderView) -> Option<P
         Severity::Warning,
         all.len() as u64,
         age_ms(state, view, CODE),
-        items.collect(),
+        Vec::from_iter(items),
         remedy,
     ))
 }
 
-fn age_ms(state: &Metadata, view: &LeaderView, code: &str) -> u64 {
+fn age_ms(state: &Metadata, view: &LeaderView, code: ProblemCode) -> u64 {
     state.events.problem_since(code).map_or(0, |since_ns| view.now_ns.saturating_sub(since_ns) / 1_000_000)
 }
 
-pub(super) fn many_snapshots(state: &Metadata, view: &LeaderView) -> Option<Problem> {
-    const CODE: &str = "SNAPSHOTS_MANY";
+pub(super) fn many_snapshots(state: &Metadata, view: &LeaderView) -> Option<Finding> {
+    const CODE: ProblemCode = ProblemCode::SnapshotsMany;
     let limits = [
         (
             state.snapshots.len() as u64,

@@ -2,10 +2,12 @@
 
 use super::problems::{cluster, codes, named, without};
 use crate::driver::{Driver, create, register};
+use common::problem::ProblemCode;
 use common::wire::chunk_master::Register;
 use common::wire::client_master::{Mutation, Policy, RepairItem};
 use common::wire::health::Severity;
-use common::{ChunkHandle, ServerId, StoreId};
+use common::{ChunkHandle, Code, ServerId, StoreId};
+use master_core::planner::{BlockReason, PendingRepair};
 use master_core::{Command, LeaderView, MasterView, Need, describe_mutation};
 
 const GIB: u64 = 1 << 30;
@@ -45,7 +47,7 @@ fn masters_are_too_few_if_one_failure_leaves_no_majority() {
     ] {
         assert!(named(&d, &voters(hosts), "MASTERS_FEW").remedy.contains(cost), "{hosts:?}");
     }
-    let aged = LeaderView { next_failure_ms: [("MASTERS_FEW".into(), 7)].into(), ..voters(&["a"]) };
+    let aged = LeaderView { next_failure_ms: [(ProblemCode::MastersFew, 7)].into(), ..voters(&["a"]) };
     assert_eq!(named(&d, &aged, "MASTERS_FEW").ms, 7);
 }
 
@@ -74,7 +76,8 @@ fn a_size_that_is_accepted_is_healthy_until_it_gets_worse() {
     set_replicas(&mut d, 4);
     d.mutate(create("/f", true));
     let why = "too few chunkservers".into();
-    let waiting = RepairItem { handle: ChunkHandle(1), live: 3, want: 4, target: None, ms: u64::MAX, why };
+    let item = RepairItem { handle: ChunkHandle(1), live: 3, want: 4, target: None, ms: u64::MAX, why };
+    let waiting = PendingRepair { item, blocked_by: Some(BlockReason::Refused(Code::NoServers)) };
     let two = LeaderView { repairs: vec![waiting], ..voters(&["a", "b"]) };
     assert_eq!(codes(&d, &two), ["MASTERS_FEW", "REPLICAS_FEW"]);
     let accept = Mutation::AcceptSize { voters: Some(2) };

@@ -5,8 +5,10 @@ use common::wire::chunk_master::{Register, StoreDetails};
 use common::wire::client_master::{Mutation, Policy, Quota, RepairItem};
 use common::wire::health::{Problem, Severity};
 use common::{ChunkHandle, ServerId, StoreId};
-use master_core::planner::{Flaw, KnownStores, Planner, RepairCursor, StoreView, Traffic};
-use master_core::{BUSY_TEXT, Command, LeaderView, MasterView, OLD_COPY_DOWN_TEXT, REPLICA_DOWN_TEXT};
+use master_core::planner::{
+    BlockReason, Flaw, KnownStores, PendingRepair, Planner, RepairCursor, StoreView, Traffic,
+};
+use master_core::{Command, LeaderView, MasterView};
 use std::collections::BTreeSet;
 
 const MINUTE: u64 = 60_000;
@@ -167,27 +169,29 @@ fn commands_in_remedies_are_complete() {
 #[test]
 fn a_repair_that_waits_for_something_is_stalled_after_a_while() {
     let d = cluster();
-    let item = |live, ms, why: &str| RepairItem {
-        handle: ChunkHandle(1),
-        live,
-        want: 3,
-        target: None,
-        ms,
-        why: why.into(),
+    // All reasons get the same words, since those must not matter.
+    let item = |live, ms, blocked_by| {
+        let why = "no space; do this".into();
+        PendingRepair {
+            item: RepairItem { handle: ChunkHandle(1), live, want: 3, target: None, ms, why },
+            blocked_by,
+        }
     };
     let view = |item| LeaderView { repairs: vec![item], ..without(&[]) };
-    let stalled = view(item(2, 15 * MINUTE, "no space; do this"));
+    let stalled = view(item(2, 15 * MINUTE, Some(BlockReason::NoSpace)));
     assert_eq!(codes(&d, &stalled), ["REPAIR_STALLED"]);
     let problem = named(&d, &stalled, "REPAIR_STALLED");
     assert!(problem.remedy.contains("waits: no space.") && problem.items == ["ch_00001"], "{problem:?}");
+    let mut copied = item(2, HOUR, Some(BlockReason::NoSpace));
+    copied.item.target = Some(StoreId(1));
     let others = [
-        item(2, 14 * MINUTE, "no space"),
-        item(2, HOUR, ""),
-        item(2, HOUR, BUSY_TEXT),
-        item(2, HOUR, REPLICA_DOWN_TEXT),
-        item(2, HOUR, OLD_COPY_DOWN_TEXT),
-        item(0, HOUR, "no replica is live"),
-        RepairItem { target: Some(StoreId(1)), ..item(2, HOUR, "no space") },
+        item(2, 14 * MINUTE, Some(BlockReason::NoSpace)),
+        item(2, HOUR, None),
+        item(2, HOUR, Some(BlockReason::Busy)),
+        item(2, HOUR, Some(BlockReason::ReplicaDown)),
+        item(2, HOUR, Some(BlockReason::OldCopyDown)),
+        item(0, HOUR, Some(BlockReason::NoReplica)),
+        copied,
     ];
     for item in others {
         assert_eq!(codes(&d, &view(item.clone())), [""; 0], "{item:?}");
