@@ -133,21 +133,25 @@ impl FrameReader {
                 found => return Err(FrameError::Version { found, known: VERSION }),
             }
         }
+
         let len = self.read_number().await? as usize;
         let checksum = self.read_number().await?;
         if len > FRAME_BYTES_MAX {
             return Err(FrameError::Damaged(self.good_bytes, "a frame is longer than 2 MiB"));
         }
+
         let mut frame = vec![0; len];
         self.fill(&mut frame).await?;
         if checksum != next_checksum(self.checksum.unwrap_or(0), &frame) {
             return Err(FrameError::Damaged(self.good_bytes, "a frame does not match its checksum"));
         }
+
         self.messages.clear();
         // The capacity of the buffer limits the result.
         if self.decompressor.decompress_to_buffer(&frame, &mut self.messages).is_err() {
             return Err(FrameError::Damaged(self.good_bytes, "a frame does not decompress to 2 MiB or less"));
         }
+
         (self.checksum, self.next) = (Some(checksum), 0);
         self.good_bytes += (2 * size_of::<u32>() + len) as u64;
         Ok(())

@@ -184,6 +184,7 @@ impl Pair {
         let mut copy = self.copy.manifest(snapshot).await?;
         let mut at_source = source.try_next().await?;
         let mut at_copy = copy.try_next().await?;
+
         let mut names = 0;
         loop {
             let order = match (&at_source, &at_copy) {
@@ -200,6 +201,7 @@ impl Pair {
                 }
                 _ => {}
             }
+
             names += 1;
             if order.is_le() {
                 at_source = source.try_next().await?;

@@ -136,6 +136,7 @@ pub async fn receive(directory: &Directory, stream: Stream<'_>, options: Receive
     let decide = |seen: &DirectorySnapshots| start_of(seen, &header, options.discards_changes);
     // A stream that is refused or not needed leaves another receiver alone.
     let mut seen = if decide(&seen)? == Start::Done { seen } else { stop_receiver(directory, seen).await? };
+
     let mut received = Received { snapshot: name_of_goal(&seen, &header)?, diverged: None };
     let (base, resumed, rollback) = match decide(&seen)? {
         Start::Done => return stream.discard().await.map(|()| Outcome { received, was_done_before: true }),
@@ -145,15 +146,18 @@ pub async fn receive(directory: &Directory, stream: Stream<'_>, options: Receive
             (base, None, rollback)
         }
     };
+
     if received.snapshot != header.goal_name {
         let [taken, free] = [&header.goal_name, &received.snapshot].map(|name| shown(name));
         directory.tell(&format!("there is another snapshot named {taken}, so this one is named {free}"));
         stream.header.goal_name.clone_from(&received.snapshot);
     }
+
     let takes_precaution =
         resumed.is_some() && has_room_for_precaution(&seen) && !is_watched(directory, &seen).await?;
     // Others may write until the masters have the record, so a directory that was not guarded is compared again.
     let compares_again = rollback.is_none() && !seen.state.receives();
+
     let number = base.as_ref().map(|base| base.number);
     let event = options.peer.as_ref().and_then(|peer| record_at_copy(&mut seen.state, peer, number));
     let plan = |transfer: &mut UnfinishedTransfer| {
@@ -164,6 +168,7 @@ pub async fn receive(directory: &Directory, stream: Stream<'_>, options: Receive
             None => (!compares_again).then_some(header.goal),
         };
     };
+
     Receiver::run(directory, seen.state, event, plan, async |receiver| {
         let mut number = number;
         if let Some(rollback) = &rollback {

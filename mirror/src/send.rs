@@ -183,6 +183,7 @@ impl Versions {
     ) -> Result<BoxStream<'static, Result<Piece>>> {
         let new = self.open(&client, &mut difference, from.is_some()).await?;
         let Difference { change, file, .. } = difference;
+
         let mut truncation = None;
         let mut ranges = None;
         if let (Step::Inode(inode), Some(new), Some(from)) = (&change.step, new, from)
@@ -203,6 +204,7 @@ impl Versions {
                 plan.pieces(from).map(move |(range, action)| Piece::Range(files.clone(), range, action)),
             );
         }
+
         let ready = [Record::Change(change)].into_iter().chain(truncation).map(Piece::Ready);
         Ok(stream::iter(ready.chain(ranges.into_iter().flatten())).map(Ok).boxed())
     }
@@ -229,6 +231,7 @@ impl Piece {
             Piece::Ready(record) => return Ok(vec![record]),
             Piece::Range(files, range, action) => (files, range, action),
         };
+
         let offset = range.start;
         let length = range.end - range.start;
         if action == Action::Hole {
@@ -239,6 +242,7 @@ impl Piece {
             files.new.read(offset..offset + 1).await.at(|| reading(&files.path))?;
             return Ok(vec![Record::Extent(Extent::Shared { offset, length })]);
         }
+
         let old = match files.old.as_ref().filter(|_| action == Action::Compare) {
             Some(old) => Some(old.read(range.clone()).await.at(|| reading(&files.path))?),
             None => None,

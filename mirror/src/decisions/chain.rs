@@ -16,6 +16,7 @@ impl Chain {
         let Some(last) = self.last.replace(header.clone()).filter(|last| last.goal != header.goal) else {
             return Ok(());
         };
+
         let [name, base, before] =
             [&header.goal_name, &header.base_name, &last.goal_name].map(|name| shown(name));
         require!(

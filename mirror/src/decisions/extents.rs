@@ -56,6 +56,7 @@ impl FilePlan {
             .first()
             .filter(|_| is_cheap)
             .map_or(length(base).min(length(goal)), |(range, ..)| range.start);
+
         let mut plan = FilePlan { truncation: (kept < length(base)).then_some(kept), spans: vec![] };
         for (range, old, new) in both.into_iter().filter(|(range, ..)| range.end <= kept) {
             match (old.is_hole(), new.is_hole()) {
@@ -66,6 +67,7 @@ impl FilePlan {
                 (false, false) => plan.add(range, Action::Compare),
             }
         }
+
         for new in goal {
             plan.add(
                 new.range.start.max(kept)..new.range.end,
@@ -81,6 +83,7 @@ impl FilePlan {
         let mut plan = FilePlan::new(base, goal);
         let old_length = base.last().map_or(0, |part| part.range.end);
         let kept = plan.truncation.unwrap_or(old_length);
+
         let mut first = goal.len();
         let mut surplus = 0i128;
         for (index, part) in goal.iter().enumerate().rev().filter(|(_, part)| !part.is_hole()) {
@@ -96,9 +99,11 @@ impl FilePlan {
             }
         }
         let Some(from) = goal.get(first).map(|part| part.range.start) else { return plan };
+
         plan.truncation = Some(kept.min(from)).filter(|length| *length < old_length);
         plan.spans.retain(|(range, _)| range.start < from);
         plan.spans.iter_mut().for_each(|(range, _)| range.end = range.end.min(from));
+
         for part in goal[first..].iter().filter(|part| !part.range.is_empty()) {
             let with_data = if part.can_be_shared { Action::Share } else { Action::Copy };
             plan.spans.push((part.range.clone(), if part.is_hole() { Action::Hole } else { with_data }));
@@ -156,6 +161,7 @@ pub fn extents_of(offset: u64, new: Vec<u8>, old: Option<&[u8]>) -> Vec<Extent> 
     if !sent.contains(&false) {
         return vec![Extent::Data { offset, bytes: new }];
     }
+
     let mut extents = vec![];
     let mut start = 0;
     for run in sent.chunk_by(|a, b| a == b) {

@@ -37,6 +37,7 @@ fn record<'a>(
     state
         .mirrors
         .retain(|mirror| mirror.peer != SiteId::UNREACHED || mirror.peer_name != recorded_name(&peer.name));
+
     let known = state.mirrors.iter().position(|mirror| mirror.peer == peer.site);
     let index = known.unwrap_or(state.mirrors.len());
     if known.is_none() {
@@ -52,6 +53,7 @@ fn record<'a>(
             since_ns: 0,
         });
     }
+
     let mirror = &mut state.mirrors[index];
     mirror.peer_name = recorded_name(&peer.name).into();
     mirror.period_ms = peer.period_ms.unwrap_or(mirror.period_ms);

@@ -147,6 +147,7 @@ pub fn start_of(copy: &DirectorySnapshots, header: &Header, discards_changes: bo
         return Ok(Start::Done);
     }
     name_of_goal(copy, header)?;
+
     let missing = || {
         let name = shown(&header.base_name);
         refused(match copy.named(&header.base_name) {
@@ -160,6 +161,7 @@ pub fn start_of(copy: &DirectorySnapshots, header: &Header, discards_changes: bo
         })
     };
     let base = header.base.map(|base| copy.identified(base).cloned().ok_or_else(missing)).transpose()?;
+
     let point = resume_point(copy).filter(|at| (at.base, at.goal) == (header.base, header.goal));
     let position = point.map(|point| point.position).unwrap_or_default();
     require!(
@@ -169,6 +171,7 @@ pub fn start_of(copy: &DirectorySnapshots, header: &Header, discards_changes: bo
     if point.is_some() {
         return Ok(Start::Resume { base, position });
     }
+
     let Some(unfinished) = copy.state.transfer.filter(|_| !discards_changes) else {
         return Ok(Start::Anew { base, may_roll_back: discards_changes });
     };

@@ -70,6 +70,7 @@ impl Dispatcher {
         let mut position = StreamPosition::default();
         let mut was_in_base = false;
         let memory = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
+
         let mut next = records.try_next().await?;
         while let Some(Record::Change(change)) = next {
             tally.expect(&change);
@@ -83,6 +84,7 @@ impl Dispatcher {
                 self.enqueue(Pending::Save(saved)).await?;
                 wait.await.or(Err(Error::Aborted))?;
             }
+
             let from = needed_from(start, position.changes);
             position = StreamPosition {
                 changes: position.changes + 1,
@@ -93,6 +95,7 @@ impl Dispatcher {
             if from.is_some() {
                 self.start(change, extents, position).await?;
             }
+
             next = records.try_next().await?;
             while let Some(Record::Extent(extent)) = next {
                 if from.is_some_and(|from| from == 0 || from < extent.range().end) {
@@ -105,6 +108,7 @@ impl Dispatcher {
             }
             let _ = file.send(None);
         }
+
         require!(position.changes > start.changes || position == start, Error::OtherStream);
         Ok(tally)
     }
@@ -117,11 +121,13 @@ impl Dispatcher {
         {
             self.running.pop_front();
         }
+
         let earlier = self.running.iter().filter(|(path, _)| depends_on(&change, path));
         let earlier: Vec<_> = earlier.map(|(_, done)| done.clone()).collect();
         let (succeeded, done) = oneshot::channel();
         let durable_offset = extents.durable_offset();
         self.running.push_back((change.path.clone(), done.shared()));
+
         let target = self.target.clone();
         let (task, result) = async move {
             for done in earlier {
@@ -152,6 +158,7 @@ impl<F: AsyncFn(StreamPosition) -> Result<()>> Tracker<F> {
     async fn run(&mut self, mut queue: mpsc::Receiver<Pending>) -> Result<()> {
         let mut ticks = tokio::time::interval(SAVE_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         while let Some(pending) = queue.recv().await {
             match pending {
                 Pending::Save(saved) => {

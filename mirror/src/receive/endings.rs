@@ -117,14 +117,17 @@ pub async fn promote(directory: &Directory) -> Result<Outcome> {
             .map(|latest| (promoted.state, latest))
             .ok_or_else(|| refused(format!("it has no complete copy; {WAY_OUT}")))
     };
+
     let seen = directory.snapshots().await?;
     decide(&seen)?;
     let seen = stop_receiver(directory, seen).await?;
     let (promoted, latest) = decide(&seen)?;
+
     if !seen.state.receives() {
         let was_done_before = changed_paths(directory, Some(&latest)).await?.is_some();
         return Ok(Outcome { received: Received { snapshot: latest.name, diverged: None }, was_done_before });
     }
+
     let is_own = has_only_received(&seen, latest.number) && is_watched(directory, &seen).await?;
     let rollback =
         rollback_to(directory, &latest, if is_own { Keep::IfThereIsSpace } else { Keep::Always }).await;
@@ -173,6 +176,7 @@ pub async fn end_mirror(directory: &Directory, peer: Option<&str>, force: bool) 
     };
     let roles = Vec::from_iter(seen.state.mirrors.iter().filter(|it| is_named(it)).map(|it| it.role));
     require!(roles.len() < 2, "it has several mirrors; add --peer with an id from `cairn mirror status`");
+
     let ends_transfer = peer.is_none() || roles == [MirrorRole::Copy];
     if ends_transfer {
         // The first check leaves a running receiver alone.
@@ -184,11 +188,13 @@ pub async fn end_mirror(directory: &Directory, peer: Option<&str>, force: bool) 
         check(&seen).await?;
         drop_leftovers(directory).await?;
     }
+
     let mut state = seen.state.clone();
     state.mirrors.retain(|mirror| !is_named(mirror));
     state.transfer.take_if(|_| ends_transfer);
     require!(state != seen.state, "it has no such mirror; `cairn mirror status` lists the mirrors");
     require!(directory.try_update(state, None, Some(MirrorEvent::Ended)).await?, Error::ConcurrentChange);
+
     if keeps_mirrors && !seen.state.mirrors.is_empty() {
         directory.tell(
             "the unfinished transfer or rollback is forgotten; to end the mirror, too, repeat the command",

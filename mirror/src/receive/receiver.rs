@@ -85,12 +85,14 @@ impl Receiver {
             is_disturbed: false,
         }));
         tracing::debug!(base = state.transfer.and_then(|it| it.base), "taking over as the receiver");
+
         let receiver = Receiver { directory: directory.through(client.clone()), fence };
         let all = async {
             require!(receiver.directory.try_update(state, None, event).await?, Error::ConcurrentChange);
             drop_leftovers(&receiver.directory).await?;
             work(&receiver).await
         };
+
         let done = match with_reminder(all, HEARTBEAT_INTERVAL, || receiver.send_heartbeat()).await {
             Err(error) => Err(receiver.record_failure(error).await),
             done => done,
@@ -176,6 +178,7 @@ impl Receiver {
         let reuses_files = resumed.is_some() && self.directory.is_guarded().await?;
         let target = Target::new(&self.directory, digest(&header.goal), reuses_files);
         let tally = apply(target, records, resumed.unwrap_or_default(), save).await?;
+
         let number = self.take_checked_snapshot(base, tally).await?;
         let adoption = Adoption {
             name: header.goal_name,
@@ -183,6 +186,7 @@ impl Receiver {
             taken_ns: header.taken_ns,
             replaces: false,
         };
+
         let end = |state: &mut MirrorState| {
             require_undisturbed(state)?;
             state.transfer = None;

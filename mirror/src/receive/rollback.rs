@@ -151,9 +151,11 @@ impl Rollback {
         let old = self.number();
         let versions = Versions { base: Some(present), goal: old };
         tracing::debug!(present, ?old, "rolling back");
+
         let target = Target::of_rollback(directory, old, directory.is_guarded().await?);
         let records = versions.records_with_clones(directory);
         let tally = apply(target, records, StreamPosition::default(), async |_| Ok(())).await?;
+
         // The transfer that follows notices what is left in a directory that should be empty.
         let Some(SnapshotDetails { number, name, identity, taken_ns, .. }) = self.base.clone() else {
             return Ok(None);
@@ -166,10 +168,12 @@ impl Rollback {
                  lifecycle rules, schedules and limited clients again"
             ));
         }
+
         let new = receiver.take_checked_snapshot(Some(present), tally).await?;
         if !replaces {
             return Ok(old);
         }
+
         restored_data::require_equal(directory, number, new).await?;
         let renumber = |state: &mut MirrorState| {
             let of_mirrors =

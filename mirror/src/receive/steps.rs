@@ -255,11 +255,13 @@ impl Target {
                 return Ok(());
             }
         }
+
         let seen = self.client.stat_with_layout(path).await?;
         if seen.attr.kind != FileKind::File {
             return Err(client::Error::from(Code::Exists).into());
         }
         let file = OpenFile::new(&self.client, &seen);
+
         let mut unsynced = 0;
         let mut original = None;
         while let Some((extent, room)) = next {
@@ -270,6 +272,7 @@ impl Target {
             write_extent(&file, &extent, original.as_ref()).await?;
             (end, unsynced) = (extent.range().end, unsynced + extent.data_len());
             drop((extent, room));
+
             let following = extents.next().await;
             if unsynced >= SYNC_BYTES || !matches!(following, Ok(Some(_))) {
                 file.sync().await?;
@@ -278,6 +281,7 @@ impl Target {
             }
             next = following?;
         }
+
         if let Some(original) = original {
             self.client.confirm_reads(original.file()).await?;
         }

@@ -131,6 +131,7 @@ impl Endpoint {
             all.snapshots.iter().filter(|it| is_snapshot_of_mirror(&it.name)).count() < MIRROR_SNAPSHOTS_MAX,
             "it has {MIRROR_SNAPSHOTS_MAX} snapshots of mirrors; delete the old ones with `cairn snapshot delete`"
         );
+
         let name = name_with_time(&directory.site().snapshot_prefix(peer.site));
         let goal = match goal {
             Some(goal) => goal,
@@ -142,6 +143,7 @@ impl Endpoint {
                     .identity
             }
         };
+
         if let Err(error) = directory.update(None, |all| record_at_source(all, peer, base, Some(goal))).await
         {
             // A refusal that repeats in each round must not use up the cluster's snapshots.

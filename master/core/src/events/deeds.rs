@@ -99,6 +99,7 @@ impl AuditedAction {
         if !described.is_event || is_member {
             return None;
         }
+
         let action = match request {
             MasterRequest::Mutate { mutation: Mutation::ManageSnapshots { path, change }, .. } => {
                 // Clients name the directory by its id, which means little to a reader.
@@ -125,6 +126,7 @@ impl AuditedAction {
             _ => None,
         };
         let action = action.unwrap_or_else(|| self::action("OTHER", "", MAKE, "a change for administrators"));
+
         let is_about_access =
             matches!(described.needed_right, Need::ChangeMembers | Need::Join | Need::Server);
         Some(if is_about_access { AuditedAction { kind: EventKind::Access, ..action } } else { action })
@@ -180,6 +182,7 @@ fn snapshots_action(path: &[u8], change: &SnapshotChange) -> Option<AuditedActio
             ..action(code, &directory, verb, format!("{words} {directory}"))
         }
     };
+
     Some(match change {
         SnapshotChange::Hold { snapshot, .. } => {
             snapshot_action("SNAPSHOT_HOLD", ADD, "a hold to ", path, snapshot)

@@ -242,15 +242,18 @@ impl HealthCheck<'_> {
     pub fn findings(&self, view: &LeaderView) -> Findings {
         let (space, is_full) = self.space_for_files();
         let mut problems = Vec::from_iter(self.outdated_masters(view));
+
         problems.extend(self.chunk_problems(view));
         problems.extend(self.stalled_repair(view));
         problems.extend(self.corruption_problem(view));
         problems.extend(self.lasting_corruption(view));
         problems.extend(self.repeated_disk_errors(view));
         problems.extend(self.different_replicas(view));
+
         problems.extend(master_problems(view));
         problems.extend(self.store_problems(view));
         problems.extend(self.unreachable_stores(view));
+
         // More servers or space are no remedy while stores stay away from the masters.
         if view.refusing_ms.is_empty() {
             problems.extend(match self.too_few_servers() {
@@ -259,14 +262,17 @@ impl HealthCheck<'_> {
             });
             problems.extend(self.label_space_problem(view));
         }
+
         problems.extend(quotas::low_quotas(self.state, view));
         problems.extend(snapshots::late_mirrors(self.state, view));
         problems.extend(snapshots::stopped_transfers(self.state, view));
         problems.extend(snapshots::many_snapshots(self.state, view));
+
         problems.extend(self.late_scrubs(view));
         problems.extend(self.mixed_versions(view));
         problems.extend(self.few_racks_problem(view));
         problems.extend(self.cost_of_next_failure(view));
+
         common::cold::sort_by_key(&mut problems, |problem| Reverse(problem.severity));
         let counts = self.chunks.replica_counts(|store| !view.down_ms.contains_key(&store));
         let chunks = counts.into_iter().map(|c| (c.want, c.live, c.chunks)).collect();
@@ -351,6 +357,7 @@ impl HealthCheck<'_> {
             let item = format!("label {label}: {} of {} MiB free", free >> 20, total >> 20);
             items.push((Item::from(item), view.low_space_ms.unwrap_or(0)));
         }
+
         let (code, severity, cost) = if is_full {
             (
                 ProblemCode::SpaceFull,
@@ -380,22 +387,26 @@ impl HealthCheck<'_> {
                 1 if holders.full_redundancy() > 1 => &mut single,
                 _ => continue,
             };
+
             affected.chunks += chunks;
             affected.age_ms = affected.age_ms.max(ms);
             affected.down_stores.extend(down);
             affected.has_strips |= matches!(holders, ChunkStores::Strips { .. });
             self.add_example_files(of, &mut affected.files);
         }
+
         let lost_store = lost.down_stores.first().map_or(String::new(), StoreId::to_string);
         let restore = format!(
             "Restore these files from a backup, or delete them, and empty the trash: `cairn admin empty-trash`. `cairn admin accept-loss {lost_store}` lists the files that were on that store. Snapshots keep lost chunks until they are deleted."
         );
+
         let may_return = |id: &&StoreId| !self.stores.is_declared_lost(**id);
         let start = format!(
             "{}. These files cannot be read until then. If a disk is lost, `cairn admin accept-loss {}` shows what that means.",
             capitalized(&self.restart_instructions(&unavailable.down_stores, view)),
             sole_id_or(unavailable.down_stores.iter().filter(may_return), "STORE")
         );
+
         let steps = self.restart_instructions(&single.down_stores, view);
         let or_wait = if single.down_stores.iter().filter(may_return).copied().any(self.has_failed_disk(view))
         {
@@ -410,6 +421,7 @@ impl HealthCheck<'_> {
                 "Writes to these files wait for a second replica. Stop no other server, and {steps}. `cairn admin repair --wait` returns when the chunks have their replicas.{or_wait}"
             )
         };
+
         let all = [
             lost.problem(ProblemCode::DataLost, restore, view),
             unavailable.problem(ProblemCode::DataUnavailable, start, view),
@@ -514,9 +526,11 @@ impl HealthCheck<'_> {
             let waits = item.target.is_none() && !continues && !is_everywhere;
             waits && item.ms >= REPAIR_STALLED_MS && item.live > 0
         };
+
         let mut stalled: Vec<&RepairItem> =
             view.repairs.iter().filter(is_stalled).map(|repair| &repair.item).collect();
         common::cold::sort_by_key(&mut stalled, |item| Reverse(item.ms));
+
         // Cut off the advice after the `;` of a refusal, which is meant for users, not administrators.
         let why = stalled.first()?.why.split(';').next().unwrap_or_default();
         let remedy = format!(
@@ -564,9 +578,11 @@ impl HealthCheck<'_> {
             members(*handle).contains(store) && !(is_replacing && can_be_copied(*handle))
                 || handle.is_strip() && self.state.uses_copy(*store, *handle)
         };
+
         let lasting =
             view.still_corrupt.iter().filter(|(copy, ms)| **ms >= PERSISTENT_AFTER_MS && stays(copy));
         let (copies, ages): (Vec<_>, Vec<u64>) = lasting.map(|(copy, ms)| (*copy, *ms)).unzip();
+
         let name = |(store, handle): &(StoreId, ChunkHandle)| {
             format!("{} on {}", self.name_of_file(*handle), self.name_of_store(*store))
         };
@@ -612,6 +628,7 @@ impl HealthCheck<'_> {
                 || self.stores.is_in_maintenance(id, view.now_ns)
                 || self.stores.is_drained(id) && !holds_chunks(id)
         };
+
         let missed =
             view.down_ms.iter().filter(|(id, _)| !is_expected(**id) && !view.refusing_ms.contains_key(id));
         let has_failed_disk = self.has_failed_disk(view);
@@ -621,6 +638,7 @@ impl HealthCheck<'_> {
         let is_revoked =
             |id: StoreId| self.stores.get(&id).is_some_and(|store| self.is_revoked(store.server));
         let (revoked, down): (Vec<_>, Vec<_>) = down.into_iter().partition(|(id, _)| is_revoked(*id));
+
         let slow = view
             .suspected_ms
             .iter()
@@ -629,6 +647,7 @@ impl HealthCheck<'_> {
         let flapping = FlappingServers::find(self.state, view);
         let slow = slow.filter(|(id, _)| !flapping.has_store(**id, self.state));
         let slow: Vec<_> = slow.map(|(id, ms)| (*id, *ms)).collect();
+
         let only_store = |stores: &[(StoreId, u64)]| sole_id_or(stores.iter().map(|(id, _)| *id), "STORE");
         let replace = format!(
             "The chunkserver's log names the cause, which can also be a missing mount or a lack of file descriptors. Check the disk with `dmesg` and `smartctl`, and replace it if it is broken. Its chunks get new replicas on other disks: after `cairn admin repair --wait`, `cairn admin forget {}` removes the store.",
@@ -649,6 +668,7 @@ impl HealthCheck<'_> {
             "Check the disk and the network of the server. If it stays slow, `cairn admin drain {}` moves its data away.",
             self.server_argument(slow.iter().map(|(id, _)| *id))
         );
+
         let problems = [
             problem_of(
                 ProblemCode::DiskFailed,
@@ -739,6 +759,7 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Finding> {
         let (ids, items): (Vec<u64>, _) = view.masters.iter().filter_map(item).unzip();
         (items, sole_id_or(ids, "ID"))
     };
+
     let (silent, silent_id) = list(|master| master.silent_ms);
     // Whether the live masters would still be a majority after one more failure.
     let working = view.masters.values().filter(|master| master.is_working()).count();
@@ -748,15 +769,18 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Finding> {
     } else {
         (Severity::Critical, " If one more ends, nothing can be read or changed.")
     };
+
     let hosts = view.masters.values().filter(|master| master.silent_ms.is_some());
     let start = how_to_start("master", &hosts.map(|master| host_of(&master.addr).into()).collect(), view);
     let start = format!(
         "{start} If it runs, check whether its disk hangs, and its network. If its disk is lost, remove it with `cairn admin master remove {silent_id}`, and let another one join with `cairn admin token --master`. If it has another address now, `cairn admin master move {silent_id} ADDRESS` tells the others.{then}"
     );
+
     let (behind, behind_id) = list(|master| master.behind_ms);
     let check = format!(
         "The master runs, but does not keep up with the Raft log, so it does not count. Read its own log: its disk may hang, or be too slow or too full for the leader's state. Also check the network to it. If it has just returned, it may only need time. To replace it, use `cairn admin master remove {behind_id}` and `cairn admin token --master`.{then}"
     );
+
     let (differ, different_id) = list(|master| master.diverged_ms);
     let (full, _) = list(|master| master.disk_full_ms);
     let (full_severity, refused) = if full.len() > view.masters.len() / 2 {
@@ -767,6 +791,7 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Finding> {
     let free = format!(
         "Free some space on the disks of these masters, or move their data to larger ones. {refused}"
     );
+
     let next = view.masters.iter().find(|(_, master)| master.diverged_ms.is_some() && master.is_working());
     let replace = match next {
         Some((id, _)) if differ.len() > view.masters.len() / 2 => format!(
@@ -776,6 +801,7 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Finding> {
             "Take a backup with `cairn admin backup FILE`. Then remove this master with `cairn admin master remove {different_id}`, and let another one join with `cairn admin token --master`."
         ),
     };
+
     let clock = |(id, master): (&u64, &MasterView)| {
         let (ahead_s, ms) = master.clock_skew?;
         let direction = if ahead_s < 0 { "behind" } else { "ahead of" };
@@ -792,6 +818,7 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Finding> {
     });
     let clocks = pause.into_iter().chain(view.masters.iter().filter_map(clock)).collect();
     let synchronize = "Run an NTP client on all masters; `timedatectl` shows its state. Files get the time on which most masters agree.";
+
     let problems = [
         problem_of(ProblemCode::MastersDiffer, Severity::Critical, differ, replace),
         problem_of(ProblemCode::MasterDown, severity, silent, start),

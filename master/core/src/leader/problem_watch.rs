@@ -110,12 +110,14 @@ impl ProblemWatch {
             }
             // Put the problems of single servers before their cluster-wide consequences.
             common::cold::sort_by_key(&mut notes, |note| note.object.is_empty());
+
             for (key, _) in
                 self.open_problems.extract_if(.., |key, _| now.rules_out(key) && last.rules_out(key))
             {
                 notes.push(end_note(&key, self.seen_problems.contains(&key)));
             }
         }
+
         self.seen_problems.extend(now.problems.keys().cloned());
         self.seen_problems.retain(|key| self.open_problems.contains_key(key));
         self.last_report = Some(now);

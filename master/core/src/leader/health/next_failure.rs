@@ -98,6 +98,7 @@ impl HealthCheck<'_> {
         {
             return None;
         }
+
         let hosts: Vec<&str> = view.masters.values().map(|master| host_of(&master.addr)).collect();
         let on = |host: &str| hosts.iter().filter(|other| **other == host).count();
         let crowded = hosts.iter().copied().max_by_key(|host| on(host))?;
@@ -112,6 +113,7 @@ impl HealthCheck<'_> {
             ),
             _ => return None,
         };
+
         let first = self
             .access
             .may_certify_masters()
@@ -137,6 +139,7 @@ impl HealthCheck<'_> {
         if servers >= needed || !can_store || self.is_server_count_accepted() {
             return None;
         }
+
         let lack = if servers < wanted {
             format!("Files want {wanted} replicas, but each needs a server of its own. ")
         } else {

@@ -30,9 +30,11 @@ pub(super) fn low_quotas(state: &Metadata, view: &LeaderView) -> Option<Finding>
     if low.is_empty() {
         return None;
     }
+
     let count = low.len() as u64;
     common::cold::sort_by_key(&mut low, |(_, (percent, ..))| Reverse(*percent));
     low.truncate(PROBLEM_ITEMS_MAX);
+
     let directories: Vec<FileId> = low.iter().map(|(id, _)| *id).collect();
     let paths: BTreeMap<FileId, Vec<u8>> = state.tree.paths_of(&directories).collect();
     let items = low.iter().filter_map(|(id, (percent, max, is_bytes))| {
@@ -41,6 +43,7 @@ pub(super) fn low_quotas(state: &Metadata, view: &LeaderView) -> Option<Finding>
         let text = format!("{path} ({id}): {percent} % of the quota of {max} is used");
         Some(Item::of(Subject::Directory(*id), text))
     });
+
     let ms = state
         .events
         .problem_since(ProblemCode::QuotaLow)

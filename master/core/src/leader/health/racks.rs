@@ -75,6 +75,7 @@ impl HealthCheck<'_> {
                 has_label |= !label.is_empty();
             }
         }
+
         let add = if has_label {
             "Add a store with the label in another rack, change the label with `cairn admin policy`"
         } else {
@@ -108,6 +109,7 @@ impl HealthCheck<'_> {
                 least = least.into_iter().chain([(spread.free, space.free)]).min();
             }
         }
+
         let (across_racks, across_servers) = least?;
         let when = if across_racks == 0 { "now" } else { "soon" };
         let mib = across_servers >> 20;
