@@ -72,7 +72,7 @@ pub async fn handle_request(
     Ok(connection.shared.cors.add_headers(answer, origin.as_ref()).into_response(record))
 }
 
-/// A request on its way to its operation.
+/// Parses and authenticates one request, and then runs the operation that it asks for.
 struct RequestHandler<'a> {
     connection: &'a Connection,
     record: &'a mut RequestRecord,

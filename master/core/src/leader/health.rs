@@ -718,7 +718,8 @@ impl HealthCheck<'_> {
         versions
     }
 
-    /// Whether the stores in service have different builds. `down` has the ages of those that are not live.
+    /// Whether the stores in service have different builds. `down` says for how many milliseconds each
+    /// store that is not live has been down.
     pub fn has_mixed_versions(&self, down: &BTreeMap<StoreId, u64>) -> bool {
         self.stores_by_version(down).len() > 1
     }

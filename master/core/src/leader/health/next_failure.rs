@@ -166,7 +166,8 @@ impl HealthCheck<'_> {
             let kept = stores.iter().filter(|id| !self.stores.is_declared_lost(**id));
             let racks: Vec<&str> =
                 kept.filter_map(|id| Some(self.stores.get(id)?.register.rack.as_str())).collect();
-            // If all strips share a rack, the cluster or a label allows no other one.
+            // A chunk with all its strips in one rack is not reported. That only happens if the cluster, or
+            // the chunk's label, has a single rack.
             let too_many = code.parity() + 1..racks.len();
             let is_crowded =
                 |rack: &&&str| too_many.contains(&racks.iter().filter(|other| other == rack).count());
