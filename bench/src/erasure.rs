@@ -121,7 +121,8 @@ impl Bench {
         let mut longest = Duration::ZERO;
         let mut bytes = 0;
         while let Some(part) = parts.try_next().await? {
-            (longest, last) = (longest.max(last.elapsed()), Instant::now());
+            longest = longest.max(last.elapsed());
+            last = Instant::now();
             bytes += part.len() as u64;
         }
         ensure!(bytes == self.file_bytes, "a stream has ended after {bytes} bytes");

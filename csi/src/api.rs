@@ -11,7 +11,9 @@ pub const IO_TIMEOUT: Duration = Duration::from_secs(15);
 pub async fn connect() -> anyhow::Result<Client> {
     let mut config = Config::infer().await.context("find the API server")?;
     let limit = Some(IO_TIMEOUT);
-    (config.connect_timeout, config.read_timeout, config.write_timeout) = (limit, limit, limit);
+    config.connect_timeout = limit;
+    config.read_timeout = limit;
+    config.write_timeout = limit;
     // Otherwise the idle time before a request would count towards its read timeout.
     config.reset_reader_on_write = true;
     Client::try_from(config).context("connect to the API server")

@@ -81,7 +81,8 @@ impl HeldMount {
             return false;
         }
         let Some(_vacant) = self.record.block_owners() else {
-            (self.unowned_since, self.has_resent_requests) = (None, false);
+            self.unowned_since = None;
+            self.has_resent_requests = false;
             return true;
         };
         let vacant_for = self.unowned_since.get_or_insert_with(Instant::now).elapsed();
@@ -119,7 +120,8 @@ fn serve(args: &Args, is_terminated: impl Fn() -> bool) -> io::Result<()> {
         if hold.socket_inode() != own
             && hold.connect().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock)
         {
-            (listener, own) = (hold.listen()?, hold.socket_inode());
+            listener = hold.listen()?;
+            own = hold.socket_inode();
         }
         if poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&POLL_INTERVAL)) == Ok(1)
             && let Err(error) = answer_caller(&listener, &records, &mut held)

@@ -109,7 +109,8 @@ impl Config {
         let Some(Principal::Master(id)) = credential.and_then(|credential| credential.principal()) else {
             return Err(named("it is no master's"));
         };
-        (self.id, self.cluster) = (id, file.cluster);
+        self.id = id;
+        self.cluster = file.cluster;
         if self.dir.join(FOUNDING_FILE).exists() {
             self.initial = vec![ConfiguredMaster { id, addr: self.listen.clone() }];
         }

@@ -152,7 +152,8 @@ impl FrameReader {
             return Err(FrameError::Damaged(self.good_bytes, "a frame does not decompress to 2 MiB or less"));
         }
 
-        (self.checksum, self.next) = (Some(checksum), 0);
+        self.checksum = Some(checksum);
+        self.next = 0;
         self.good_bytes += (2 * size_of::<u32>() + len) as u64;
         Ok(())
     }

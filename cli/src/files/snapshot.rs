@@ -85,7 +85,8 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
         }
         Snapshot::Delete { mut dir, mut names, force } => {
             if let Some((above, name)) = split_snapshot(Path::new(&dir)).filter(|_| names.is_empty()) {
-                (dir, names) = (above, vec![name]);
+                dir = above;
+                names = vec![name];
             }
             let (dir, _) = follow_path(&client, &dir).await?;
             if names.is_empty() {

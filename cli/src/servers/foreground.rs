@@ -112,7 +112,8 @@ fn log_mistakes(config: &Path, mistakes: &[String]) {
 /// Creates the first master of a new cluster with certificates.
 fn create_cluster(mut config: Config) -> anyhow::Result<()> {
     let masters = vec![config.listen.clone()];
-    (config.id, config.cluster) = (1, format!("{:016x}", rand::random::<u64>().max(1)));
+    config.id = 1;
+    config.cluster = format!("{:016x}", rand::random::<u64>().max(1));
     let mut founding = Founding::new(config.cluster_id(), masters);
     let credential = founding.admit(Principal::Master(config.id), "");
     let administrator = founding.admit(Principal::Client(ClientNumber(1)), "admin");

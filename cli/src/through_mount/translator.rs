@@ -101,7 +101,8 @@ impl<'a> PathTranslator<'a> {
             if self.lookup(resolved.as_deref().unwrap_or(at)).await?.is_ok() {
                 break;
             }
-            (at, missing) = (parent(at), missing + 1);
+            at = parent(at);
+            missing += 1;
         }
         Ok((at, missing))
     }

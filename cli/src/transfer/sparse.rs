@@ -33,7 +33,8 @@ pub fn data_ranges(file: &File, len: u64) -> Vec<Range<u64>> {
             Some(last) if last.end == kept => last.end = end,
             _ => ranges.push(kept..end),
         }
-        (at, kept) = (end, end);
+        at = end;
+        kept = end;
     }
     ranges
 }

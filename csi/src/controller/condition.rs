@@ -44,7 +44,8 @@ impl Health {
 
     pub fn on_iteration(&self, stats: LoopStats) {
         let mut state = self.state();
-        (state.last_iteration, state.stats) = (Instant::now(), stats);
+        state.last_iteration = Instant::now();
+        state.stats = stats;
     }
 
     /// Sets or clears the connection error. Returns whether it has changed.

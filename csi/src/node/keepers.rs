@@ -75,7 +75,8 @@ impl Keepers {
         let (record, owner) = self.records.add(settings, credential)?;
         let (sender, receiver) = oneshot::channel();
         let mut mount_lock = RecordLock::new(self, &record);
-        (mount_lock.owner_lock, mount_lock.result_sender) = (Some(owner), Some(sender));
+        mount_lock.owner_lock = Some(owner);
+        mount_lock.result_sender = Some(sender);
         self.start(mount_lock, None)?;
         Ok((record, receiver))
     }

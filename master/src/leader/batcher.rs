@@ -182,7 +182,8 @@ mod tests {
     #[tokio::test]
     async fn a_batch_does_not_wait_long_for_missing_commands() {
         let (send, mut batcher) = batcher();
-        (batcher.expected_len, batcher.max_wait) = (8, Duration::from_millis(1));
+        batcher.expected_len = 8;
+        batcher.max_wait = Duration::from_millis(1);
         send.try_send((1, 1)).expect("the queue has space");
         assert_eq!(next(&mut batcher).await, [1]);
         batcher.on_written(1);
@@ -201,7 +202,8 @@ mod tests {
     #[tokio::test]
     async fn batches_are_bounded_and_end_with_the_queue() {
         let (send, mut batcher) = batcher();
-        (batcher.expected_len, batcher.max_wait) = (2 * BATCH_MAX, 2 * LIMIT);
+        batcher.expected_len = 2 * BATCH_MAX;
+        batcher.max_wait = 2 * LIMIT;
         (0..BATCH_MAX as u32 + 1).for_each(|n| send.try_send((n, 1)).expect("the queue has space"));
         drop(send);
         assert_eq!(next(&mut batcher).await.len(), BATCH_MAX);
@@ -212,7 +214,8 @@ mod tests {
     #[tokio::test]
     async fn a_batch_ends_with_the_command_that_fills_it() {
         let (send, mut batcher) = batcher();
-        (batcher.expected_len, batcher.max_wait) = (BATCH_MAX, 2 * LIMIT);
+        batcher.expected_len = BATCH_MAX;
+        batcher.max_wait = 2 * LIMIT;
         (0..3).for_each(|n| send.try_send((n, BATCH_BYTES / 2)).expect("the queue has space"));
         assert_eq!(next(&mut batcher).await, [0, 1]);
         drop(send);

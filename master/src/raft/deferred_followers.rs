@@ -89,7 +89,9 @@ impl Followers {
     pub fn on_connected(&self, to: u64) {
         let mut state = self.state.lock();
         let answers = state.answers.entry(to).or_default();
-        (answers.connected, answers.in_flight, answers.waiting_since) = (true, 0, None);
+        answers.connected = true;
+        answers.in_flight = 0;
+        answers.waiting_since = None;
     }
 
     /// There is no connection to a follower any more, or not yet.

@@ -85,8 +85,12 @@ struct Segment {
     file: File,
 }
 
-/// The sequence number and entries of an old segment that was read from disk.
-type LoadedSegment = (u64, Arc<BTreeMap<u64, (RaftEntry, usize)>>);
+/// An old segment that was read from disk.
+#[derive(Clone)]
+struct LoadedSegment {
+    sequence: u64,
+    entries: Arc<BTreeMap<u64, (RaftEntry, usize)>>,
+}
 
 struct Writer {
     dir: PathBuf,
@@ -227,7 +231,7 @@ impl LogStore {
                 }
             };
             let entries = match &self.loaded_segment {
-                Some((read, entries)) if *read == sequence => entries.clone(),
+                Some(loaded) if loaded.sequence == sequence => loaded.entries.clone(),
                 _ => {
                     let dir = self.dir.clone();
                     let read =
@@ -238,7 +242,7 @@ impl LogStore {
                         Err(_) if !self.is_retained(start) => continue,
                         Err(error) => return Err(error),
                     };
-                    self.loaded_segment = Some((sequence, entries.clone()));
+                    self.loaded_segment = Some(LoadedSegment { sequence, entries: entries.clone() });
                     entries
                 }
             };

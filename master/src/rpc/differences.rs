@@ -27,8 +27,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The longest time for which a request waits for its page, or for a delegation.
 const WAIT_MAX: Duration = Duration::from_millis(LOCK_WAIT_MS);
 
-/// The client if it is limited, the number that it has chosen, and its question.
-type ListKey = (Option<ClientNumber>, u64, DifferenceQuery);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ListKey {
+    limited_client: Option<ClientNumber>,
+    /// The number that the client has chosen for the list.
+    id: u64,
+    query: DifferenceQuery,
+}
+
 type SharedList = Arc<tokio::sync::Mutex<List>>;
 
 struct List {
@@ -98,9 +104,10 @@ impl DifferenceLists {
         if let Some((_, list)) = lists.get(&key) {
             return Ok(Some(list.clone()));
         }
-        let alike = lists.iter().filter(|(other, _)| other.0.is_some() == key.0.is_some());
+        let is_limited = key.limited_client.is_some();
+        let alike = lists.iter().filter(|(other, _)| other.limited_client.is_some() == is_limited);
         let alike: Vec<(Instant, ListKey)> = alike.map(|(key, (asked, _))| (*asked, *key)).collect();
-        if alike.len() >= if key.0.is_some() { LIMITED_LISTS_MAX } else { OTHER_LISTS_MAX } {
+        if alike.len() >= if is_limited { LIMITED_LISTS_MAX } else { OTHER_LISTS_MAX } {
             let idle = alike.iter().min().filter(|(asked, _)| asked.elapsed() >= DISPLACED_AFTER);
             let Some((_, idle)) = idle else { return Ok(None) };
             lists.remove(idle);
@@ -128,7 +135,7 @@ impl Rpc {
         id: u64,
         after: u64,
     ) -> RpcResult {
-        let key = (limits.map(|limits| limits.client), id, query);
+        let key = ListKey { limited_client: limits.map(|limits| limits.client), id, query };
         let until = Instant::now() + WAIT_MAX;
         let snapshot = self.query(|state| state.check_comparison(limits.as_ref(), &query)).await?;
         let mut list = self.difference_lists.find(&key);

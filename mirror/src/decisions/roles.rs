@@ -113,7 +113,8 @@ pub fn record_at_source(
     let known = known.and_then(|mirror| all.numbered(mirror.latest?));
     let latest = known.into_iter().chain(received).map(|snapshot| snapshot.number).max();
     let (mirror, event) = record(&mut all.state, peer, MirrorRole::Source);
-    (mirror.latest, mirror.goal) = (latest, goal.or(mirror.goal.filter(|goal| Some(*goal) > latest)));
+    mirror.latest = latest;
+    mirror.goal = goal.or(mirror.goal.filter(|goal| Some(*goal) > latest));
     if goal.is_none() {
         mirror.role = MirrorRole::Source;
     }
@@ -126,7 +127,9 @@ pub fn record_at_copy(state: &mut MirrorState, peer: &Peer, base: Option<u64>) -
     let (mirror, event) = record(state, peer, MirrorRole::Copy);
     let has_turned = mirror.role != MirrorRole::Copy;
     let latest = mirror.latest.filter(|_| !has_turned).or(base);
-    (mirror.role, mirror.latest, mirror.goal) = (MirrorRole::Copy, latest, None);
+    mirror.role = MirrorRole::Copy;
+    mirror.latest = latest;
+    mirror.goal = None;
     event.or(has_turned.then_some(MirrorEvent::Began))
 }
 
@@ -150,7 +153,9 @@ pub fn record_promotion(all: &mut DirectorySnapshots) -> Result<Option<u64>> {
     );
     let latest = latest.filter(|number| all.numbered(*number).is_some()).or(transfer.and_then(|it| it.base));
     let mirror = &mut all.state.mirrors[index];
-    (mirror.role, mirror.period_ms, mirror.latest) = (MirrorRole::Promoted, 0, latest);
+    mirror.role = MirrorRole::Promoted;
+    mirror.period_ms = 0;
+    mirror.latest = latest;
     Ok(latest)
 }
 

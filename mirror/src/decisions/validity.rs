@@ -50,7 +50,8 @@ impl RecordCheck {
 
     fn add_change(&mut self, Change { path, step }: &Change) -> Result<()> {
         require!(!(self.is_in_goal && step.is_in_base()), "the change comes too late");
-        (self.is_in_goal, self.unfilled) = (!step.is_in_base(), None);
+        self.is_in_goal = !step.is_in_base();
+        self.unfilled = None;
         let is_directory = match step {
             Step::Inode(inode) => {
                 check_inode(inode)?;

@@ -270,7 +270,8 @@ impl Target {
                 original = Some(OpenFile::new(&self.client, &seen));
             }
             write_extent(&file, &extent, original.as_ref()).await?;
-            (end, unsynced) = (extent.range().end, unsynced + extent.data_len());
+            end = extent.range().end;
+            unsynced += extent.data_len();
             drop((extent, room));
 
             let following = extents.next().await;

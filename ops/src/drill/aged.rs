@@ -137,7 +137,8 @@ async fn overwrite(
             .write_at(path.as_bytes(), at as u64, &data)
             .await
             .with_context(|| format!("overwrite {path}"))?;
-        (writes, longest) = (writes + 1, longest.max(operation.done()));
+        writes += 1;
+        longest = longest.max(operation.done());
         content[at..at + data.len()].copy_from_slice(&data);
         let found = client.open(path.as_bytes()).await?.read_at(0, MIB).await?;
         ensure!(found == *content, "{path} is corrupt after a write");

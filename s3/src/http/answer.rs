@@ -101,7 +101,8 @@ impl Answer {
             record.outcome = RequestOutcome::Answered(status);
         }
         let mut response = Response::new(AnswerBody { status, content, record });
-        (*response.status_mut(), *response.headers_mut()) = (status, headers);
+        *response.status_mut() = status;
+        *response.headers_mut() = headers;
         response
     }
 }

@@ -211,7 +211,8 @@ mod tests {
         let crc = checksum(Algorithm::Crc32, &[data]);
         let sha = checksum(Algorithm::Sha256, &[data]);
         let mut info = info(0);
-        (info.version.file, info.version.length) = (FileId(data.into()), length);
+        info.version.file = FileId(data.into());
+        info.version.length = length;
         let key = file_name(number, length, &Digests { md5: [data; 16], crc, client_checksum: Some(sha) });
         Listed { key, is_prefix: false, info }
     }

@@ -43,7 +43,8 @@ pub(crate) async fn greet(
         && read.peek_raw().await?.first() == Some(&TLS_FIRST_BYTE)
     {
         let (tls, received) = handshake(read, write, credential).await?;
-        (caller, authority) = (tls.identity(cluster), tls.signer(credential));
+        caller = tls.identity(cluster);
+        authority = tls.signer(credential);
         stream::enable_tls(read, write, tls, received);
     }
     let is_hello = |kind| if kind == Kind::Hello { Ok(()) } else { Err(Code::Unexpected) };
@@ -98,7 +99,8 @@ async fn handshake(
                 if step.is_complete {
                     return Ok((step.tls, step.unconsumed));
                 }
-                (tls, received) = (step.tls, step.unconsumed);
+                tls = step.tls;
+                received = step.unconsumed;
             }
             Err((error, reason)) => {
                 write.write_all(&reason).await?;

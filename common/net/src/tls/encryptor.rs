@@ -41,7 +41,8 @@ impl Encryptor {
         while self.has_unsent() {
             self.sent += send(&self.unsent[self.sent..])?;
             if self.sent == self.unsent.len() {
-                (self.unsent, self.sent) = (vec![], 0);
+                self.unsent = vec![];
+                self.sent = 0;
             }
         }
         BUFFER.with_borrow_mut(|records| {

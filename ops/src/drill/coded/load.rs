@@ -81,7 +81,8 @@ impl Progress {
         let mut done = self.op_stats.lock().expect("never poisoned");
         let (count, longest) = done.entry(kind).or_default();
         let longest = &mut longest[usize::from(self.has_fault_begun.load(Ordering::Relaxed))];
-        (*count, *longest) = (*count + 1, took.max(*longest));
+        *count += 1;
+        *longest = took.max(*longest);
     }
 }
 
