@@ -8,6 +8,7 @@ use crate::report::{
     QUANTILES, STEAL_WARNING_THRESHOLD, cpu_per_gib_text, named_limits, share_text, steal_warning,
     throughput_text,
 };
+use crate::workloads::{DURABLE_WRITE, FIRST_READ, HOT_READ, LARGE_WRITE};
 use master::html::chart::{Chart, Line};
 use master::html::text::{number, time, with_commas};
 use master::html::{self, definition_list};
@@ -18,11 +19,11 @@ const PERCENTILE_NINES: u32 = 4;
 const HEADLINE_COUNT: usize = 5;
 /// The rows to show as headline figures: first word of the load's name, kind of operation, and title.
 const HEADLINE_ROWS: [(&str, &str, &str); HEADLINE_COUNT] = [
-    ("put", "write, 1 MiB", "Writing large files"),
-    ("get", "first read", "Reading them from disk"),
-    ("get", "hot read", "Reading them again"),
+    ("put", LARGE_WRITE, "Writing large files"),
+    ("get", FIRST_READ, "Reading them from disk"),
+    ("get", HOT_READ, "Reading them again"),
     ("append", "append", "A durable append"),
-    ("random", "durable write", "A durable overwrite"),
+    ("random", DURABLE_WRITE, "A durable overwrite"),
 ];
 
 pub(crate) struct Page<'a> {

@@ -2,6 +2,7 @@
 
 use crate::limits::MachineLimits;
 use crate::load::Row;
+use crate::workloads::{DURABLE_WRITE, FIRST_READ, HOT_READ, LARGE_WRITE};
 use serde_json::json;
 
 /// With less data than this, in bytes, the CPU time per GiB is not meaningful.
@@ -92,7 +93,7 @@ pub(crate) fn share_text(row: &Row, limits: &MachineLimits) -> Option<String> {
     Some(match (row.load_name.split(' ').next()?, row.name.as_str()) {
         _ if row.baseline_ratio.is_some() => format!("{share:.2} x {of}"),
         ("put", _) => percent(limits.write_mbs / 3.0, "at which one disk writes three copies"),
-        ("get", "hot read") => percent(limits.tcp_mbs, "the speed of loopback TCP"),
+        ("get", HOT_READ) => percent(limits.tcp_mbs, "the speed of loopback TCP"),
         ("get", _) => percent(limits.read_mbs, "at which the disk reads"),
         _ => format!(
             "the median takes {share:.1} times the {:.0} us of one synced write to the disk",
@@ -105,13 +106,13 @@ pub(crate) fn share_text(row: &Row, limits: &MachineLimits) -> Option<String> {
 fn baseline_share(row: &Row, limits: &MachineLimits) -> Option<(f64, &'static str)> {
     match (row.load_name.split(' ').next()?, row.name.as_str()) {
         _ if row.baseline_ratio.is_some() => row.baseline_ratio,
-        ("put", "write, 1 MiB") => {
+        ("put", LARGE_WRITE) => {
             Some((row.mb_per_s() / (limits.write_mbs / 3.0), "a direct write, a third of it"))
         }
-        ("get", "hot read") => Some((row.mb_per_s() / limits.tcp_mbs, "loopback TCP")),
-        ("get", "first read") => Some((row.mb_per_s() / limits.read_mbs, "a direct read")),
+        ("get", HOT_READ) => Some((row.mb_per_s() / limits.tcp_mbs, "loopback TCP")),
+        ("get", FIRST_READ) => Some((row.mb_per_s() / limits.read_mbs, "a direct read")),
         ("append", _) => Some((row.latency_us(0.5) / limits.dsync_us, "a 4 KiB O_DSYNC write (p50)")),
-        ("random", "durable write") => {
+        ("random", DURABLE_WRITE) => {
             Some((row.latency_us(0.5) / limits.dsync_us, "a 4 KiB O_DSYNC write (p50)"))
         }
         _ => None,

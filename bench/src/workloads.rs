@@ -16,6 +16,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const LOOKUPS_IN_FLIGHT: u32 = 16;
 const FILE_MODE: u32 = 0o644;
 
+// The names of the rows that reports single out. Saved results identify their rows by them.
+pub(crate) const LARGE_WRITE: &str = "write, 1 MiB";
+pub(crate) const FIRST_READ: &str = "first read";
+pub(crate) const HOT_READ: &str = "hot read";
+pub(crate) const DURABLE_WRITE: &str = "durable write";
+
 /// Runs a job in a directory of its own, which is removed at the end, also after Ctrl-C.
 pub(crate) async fn run(config: &Config, job: &Job, plan: &LoadPlan) -> anyhow::Result<Vec<Row>> {
     let client = Client::connect(config.clone()).await?;
@@ -96,7 +102,7 @@ impl JobContext<'_> {
             let block = random_bytes(WRITE_BYTES_MAX, n as u64);
             workers.push(PutWorker { file: Some(file), block, blocks_left: each });
         }
-        let rows = run_workers(&name, &["write, 1 MiB"], &plan, workers).await?;
+        let rows = run_workers(&name, &[LARGE_WRITE], &plan, workers).await?;
         close(clients).await;
         Ok(rows)
     }
@@ -108,7 +114,7 @@ impl JobContext<'_> {
         let name = format!("get {mib} MiB, {} at a time", self.plan.clients);
         let plan = LoadPlan::until_done(self.plan.clients);
         let mut rows = vec![];
-        for pass in ["first read", "hot read"] {
+        for pass in [FIRST_READ, HOT_READ] {
             let mut workers = vec![];
             for (n, client) in clients.iter().enumerate() {
                 let file = client.open(&self.path(n, 0)).await?;
@@ -148,11 +154,11 @@ impl JobContext<'_> {
         let clients = self.connect_clients().await?;
         let name = format!("random {bytes} B in {mib} MiB, {} clients", self.plan.clients);
         let mut rows = vec![];
-        for (pass, write) in [("read", 0.0), ("durable write", 1.0)] {
+        for (pass, write) in [("read", 0.0), (DURABLE_WRITE, 1.0)] {
             let files = self.create_files(&clients, mib).await?;
             let workers = self.random_io_workers(files, bytes, mib, write);
             // The workers report reads and writes, but each pass does only one kind.
-            let all = run_workers(&name, &["read", "durable write"], self.plan, workers).await?;
+            let all = run_workers(&name, &["read", DURABLE_WRITE], self.plan, workers).await?;
             rows.extend(all.into_iter().filter(|row| row.name == pass));
         }
         close(clients).await;

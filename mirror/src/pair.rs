@@ -3,7 +3,7 @@
 use crate::decisions::order::{children_first, is_within};
 use crate::decisions::roles::Peer;
 use crate::decisions::start::{
-    DIVERGED_PREFIX, diverged_notice, is_diverged, is_interruption, lost_history, next_transfer,
+    diverged_notice, is_diverged, is_interruption, lost_history, names_diverged_snapshot, next_transfer,
     refuse_if_promoted,
 };
 use crate::directory::Tell;
@@ -223,7 +223,7 @@ impl Pair {
                 first.escape_ascii()
             )),
             Error::Frame(_) if !said.is_empty() => Error::Remote(said),
-            _ if said.contains(DIVERGED_PREFIX) => Error::Remote(format!("{error}; {said}")),
+            _ if names_diverged_snapshot(&said) => Error::Remote(format!("{error}; {said}")),
             _ => error,
         })
     }

@@ -5,6 +5,7 @@ use crate::support::failures::AlreadyPrinted;
 use crate::support::output::{format_age, format_bytes, print_as, print_json, printable};
 use client::{Client, Config, HealthReport, Problem};
 use common::limits::REPLICATION_DEFAULT;
+use common::problem::ProblemCode;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use std::collections::BTreeSet;
 const NEW_PROBLEM_MS: u64 = 60_000;
 
 /// The warnings that `cairn admin accept-size` silences.
-const SIZE_WARNINGS: [&str; 2] = ["MASTERS_FEW", "REPLICAS_FEW"];
+const SIZE_WARNINGS: [ProblemCode; 2] = [ProblemCode::MastersFew, ProblemCode::ReplicasFew];
 
 fn format_problem(problem: &Problem) -> String {
     let Problem { code, severity, items, count, ms, remedy } = problem;
@@ -65,7 +66,7 @@ pub async fn run(config: Config, lasting: u64, json: bool) -> anyhow::Result<()>
     let client = Client::new(config)?;
     let mut report = client.health_report().await?;
     let has_lasted =
-        |problem: &Problem| problem.ms / 60_000 >= lasting || problem.code == common::no_leader::CODE;
+        |problem: &Problem| problem.ms / 60_000 >= lasting || problem.is(ProblemCode::NoMajority);
     let before = report.problems.len();
     report.problems.retain(has_lasted);
     report.problems.iter().for_each(|problem| print_as(json, &as_json(problem), format_problem(problem)));
@@ -92,7 +93,8 @@ pub async fn run(config: Config, lasting: u64, json: bool) -> anyhow::Result<()>
 pub async fn accept_size(client: &Client, undo: bool, json: bool) -> anyhow::Result<()> {
     let before = client.health_report().await?.problems;
     client.accept_size(!undo).await?;
-    let accepted = before.iter().filter(|problem| !undo && SIZE_WARNINGS.contains(&problem.code.as_str()));
+    let accepted =
+        before.iter().filter(|problem| !undo && SIZE_WARNINGS.iter().any(|code| problem.is(*code)));
     let accepted: Vec<&str> = accepted.map(|problem| problem.code.as_str()).collect();
     if json {
         print_json(&json!({"accepted": !undo, "warnings": accepted}));

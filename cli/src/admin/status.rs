@@ -10,6 +10,7 @@ use client::{Client, Config, ErasureReport, Health, Security, Status};
 use common::Feature;
 use common::limits::ELECTION_MS_MAX;
 use common::no_leader::has_majority;
+use common::problem::ProblemCode;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use serde_json::json;
@@ -68,7 +69,7 @@ async fn masters_behind(client: &Client, answers: &BTreeMap<u64, Status>) -> Opt
         return None;
     }
     let report = client.within(LEADER_TIMEOUT, client.health_report()).await?.ok()?;
-    let behind = report.problems.iter().find(|problem| problem.code == "MASTER_BEHIND")?;
+    let behind = report.problems.iter().find(|problem| problem.is(ProblemCode::MasterBehind))?;
     Some(format!(
         "{} cannot keep up with the log: `cairn admin health` says what to do",
         behind.items.join(", ")

@@ -9,6 +9,7 @@ use crate::support::paths::resolve;
 use anyhow::{Context, Result, anyhow, ensure};
 use client::Client;
 use common::wire::health::events::EventQuery;
+use common::wire::health::events::RESTORED_EVENT;
 use indicatif::{ProgressBar, ProgressStyle};
 use mirror::{
     Chain, Directory, Error, FrameReader, FrameWriter, Outcome, Progress, ReceiveOptions, Received,
@@ -120,7 +121,7 @@ async fn was_restored_since(client: &Client, since_ns: i64) -> Result<bool> {
     let mut query = EventQuery { since_ns, ..EventQuery::default() };
     loop {
         let page = client.events(query).await?;
-        let is_found = page.events.iter().any(|event| event.note.code == "RESTORED");
+        let is_found = page.events.iter().any(|event| event.note.code == RESTORED_EVENT);
         if is_found || !page.has_more {
             return Ok(is_found);
         }

@@ -5,6 +5,7 @@ mod named;
 mod notices;
 mod s3_gateway;
 mod start;
+mod start_notice;
 mod started;
 
 pub use down::down;
@@ -21,9 +22,9 @@ use client::{Client, Config};
 use notices::{print_dashboard_url, print_join_hint, status_line, warn_of_few_replicas, warn_of_mounts};
 use ops::cluster::{self, Cluster, Spec};
 use ops::shell::shell_quote;
-use s3_gateway::{Gateway, NO_GATEWAY_MESSAGE};
+use s3_gateway::Gateway;
 use start::{accept_size, reduced_replication, set_up_new_cluster, start};
-use started::{JOIN_ERROR, WAITING_MESSAGE};
+use start_notice::StartNotice::{JoinIncomplete, NoDashboard, NoGateway, WaitsForHosts};
 use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -34,8 +35,6 @@ const ACCEPT_SIZE_TIMEOUT: Duration = Duration::from_secs(15);
 const RECORD_MASTERS_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of status requests to the masters.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Message printed if another program uses the dashboard's port.
-const NO_DASHBOARD_MESSAGE: &str = "the dashboard waits for its port";
 /// How often a running cluster checks whether its directory was deleted, and whether a log is too large.
 const DIR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A file that exists while the cluster is up.
@@ -88,7 +87,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
         cluster.check_addresses_free().await?;
         if let Some((addr, true)) = cluster.dashboard_address() {
             has_dashboard = false;
-            eprint_line(format_args!("cairn: {NO_DASHBOARD_MESSAGE}: {addr} is in use by another program"));
+            eprint_line(format_args!("cairn: {NoDashboard}: {addr} is in use by another program"));
         }
         let (client, is_up) = start(&mut cluster, spec, args).await?;
         let few = match &client {
@@ -257,16 +256,16 @@ fn detach(args: &Up) -> anyhow::Result<()> {
     for line in output.lines().filter(|line| line.starts_with("cairn: ")) {
         eprint_line(format_args!("{line}"));
     }
-    if output.contains(JOIN_ERROR) {
+    if JoinIncomplete.is_in(&output) {
         bail!("its servers keep trying; `cairn down --dir {}` stops them", shell_quote(&args.dir));
     }
-    if !output.contains(WAITING_MESSAGE) {
+    if !WaitsForHosts.is_in(&output) {
         println!("cluster is up after {:.1} s in {}", began.elapsed().as_secs_f64(), args.dir.display());
     }
-    if !output.contains(NO_GATEWAY_MESSAGE) {
+    if !NoGateway.is_in(&output) {
         s3_gateway::print_usage(&args.dir);
     }
-    if !output.contains(NO_DASHBOARD_MESSAGE) {
+    if !NoDashboard.is_in(&output) {
         print_dashboard_url(&args.dir);
     }
     let others_join = is_for_several_hosts(args);

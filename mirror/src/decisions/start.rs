@@ -55,6 +55,12 @@ pub fn diverged_notice(name: &[u8]) -> String {
     format!("what was undone stays in the snapshot {}, until you delete that with --force", shown(name))
 }
 
+/// Whether another host has printed a `diverged_notice`. Only the snapshot's name counts, which begins alike in
+/// all builds.
+pub fn names_diverged_snapshot(output: &str) -> bool {
+    output.contains(DIVERGED_PREFIX)
+}
+
 /// Whether a receiver of version 0.5 has left this snapshot when it failed.
 pub fn is_interruption(name: &[u8]) -> bool {
     is_snapshot_of_mirror(name) && name.ends_with(b"-interrupted")

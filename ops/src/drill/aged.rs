@@ -10,6 +10,7 @@ use crate::cluster::{Cluster, Spec};
 use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
 use client::{Client, Error, Policy};
+use common::problem::ProblemCode;
 use common::wire::{ChunkConfig, StoreInfo};
 use common::{Code, ServerId};
 use rand::rngs::StdRng;
@@ -244,7 +245,7 @@ async fn wait_until_stable(client: &Client, files: &Files) -> anyhow::Result<()>
     }
     let mut problems = client.health_report().await?.problems;
     // This drill kills the same servers several times.
-    problems.retain(|problem| problem.code != "SERVERS_FLAPPING");
+    problems.retain(|problem| !problem.is(ProblemCode::ServersFlapping));
     ensure!(problems.is_empty(), "health reports {problems:?}");
     Ok(())
 }

@@ -10,6 +10,7 @@ use crate::net::Net;
 use crate::timeline::{self, MarkKind};
 use anyhow::{Context, bail};
 use client::Client;
+use common::problem::ProblemCode;
 use sick::SickFault;
 use std::time::{Duration, Instant};
 
@@ -181,13 +182,13 @@ impl FaultContext<'_> {
         for name in &names {
             self.cluster.kill(name)?;
         }
-        let reported = wait_for_problem(self.client, "NO_MAJORITY", true);
+        let reported = wait_for_problem(self.client, ProblemCode::NoMajority, true);
         tokio::try_join!(reported, async {
             tokio::time::sleep(QUORUM_LOSS_TIME).await;
             Ok(())
         })?;
         names.iter().try_for_each(|name| self.cluster.start(name))?;
-        wait_for_problem(self.client, "NO_MAJORITY", false).await
+        wait_for_problem(self.client, ProblemCode::NoMajority, false).await
     }
 
     async fn drain(&mut self) -> anyhow::Result<()> {
@@ -272,11 +273,15 @@ async fn pause(pid: u32) -> anyhow::Result<()> {
 }
 
 /// Waits until the report on the cluster's health has a problem with this code, or has it no more.
-pub(super) async fn wait_for_problem(client: &Client, code: &str, is_there: bool) -> anyhow::Result<()> {
+pub(super) async fn wait_for_problem(
+    client: &Client,
+    code: ProblemCode,
+    is_there: bool,
+) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
         let problems = client.health_report().await?.problems;
-        if problems.iter().any(|problem| problem.code == code) == is_there {
+        if problems.iter().any(|problem| problem.is(code)) == is_there {
             return Ok(());
         }
         if began.elapsed() > HEALTH_REPORT_TIMEOUT {

@@ -13,6 +13,7 @@ use anyhow::{Context, bail, ensure};
 use client::{Client, Error};
 use common::Code;
 use common::limits::CHUNK_BYTES_MAX;
+use common::problem::ProblemCode;
 use rustix::fs::FallocateFlags;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -106,7 +107,7 @@ async fn run_round(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyh
     acked += 1;
     refused_after = refused_after.max(put_until_refused(&client, &mut acked).await?);
     timeline::mark_failure("the disk is full again");
-    wait_for_problem(&client, "SPACE_FULL", true).await?;
+    wait_for_problem(&client, ProblemCode::SpaceFull, true).await?;
     ensure!(refused_after <= TIMEOUT, "the refusal took {} s", refused_after.as_secs());
     verify(&client, 0..acked).await?;
     for name in cluster.names()? {
@@ -126,7 +127,7 @@ async fn run_round(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyh
         acked += 1;
     }
     let writable_after = began.elapsed();
-    wait_for_problem(&client, "SPACE_FULL", false).await?;
+    wait_for_problem(&client, ProblemCode::SpaceFull, false).await?;
     verify(&client, deleted..acked).await?;
     let (made, names_after) = check_masters_on_full_disk(&client, &mut cluster, disk.path()).await?;
     verify(&client, deleted..acked).await.context("after the masters had no room")?;

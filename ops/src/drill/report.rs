@@ -3,6 +3,7 @@
 use super::outcome::verdict::Verdict;
 use super::outcome::{Outcome, format_seconds, percentiles_ms};
 use crate::timeline::{MarkKind, PAUSE_MIN, TIME_SLOT};
+use common::problem::ProblemCode;
 use common::wire::health::events::{Event, EventKind};
 use master::html::chart::{Chart, Line, Mark};
 use master::html::text::{time, with_commas};
@@ -120,7 +121,9 @@ fn rows(outcome: &Outcome) -> Vec<TimelineRow> {
         let at = Duration::from_nanos(wall_ns.checked_sub(timeline.began_ns())?.try_into().ok()?);
         // If the drill injects no faults itself, only the masters' events show failures and repairs.
         let kind = match note.kind {
-            _ if !timeline.marks().is_empty() || note.code == "QUOTA_LOW" => "event",
+            _ if !timeline.marks().is_empty() || note.problem_code() == Some(ProblemCode::QuotaLow) => {
+                "event"
+            }
             EventKind::ProblemBegan(_) => "failure",
             EventKind::ProblemEnded => "repair",
             _ => "event",

@@ -1,5 +1,6 @@
 //! The S3 gateway of `cairn up`: a child process, with its files in the directory `gateway` of the cluster.
 
+use super::start_notice::StartNotice::NoGateway;
 use crate::admin::s3_keys::env_file::{self, KeyPair};
 use crate::admin::s3_keys::{ensure_certificate, unrestricted_key};
 use crate::args::s3::DEFAULT_ADDRESS;
@@ -22,8 +23,6 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-/// Message printed if the cluster starts, but its previously configured gateway does not.
-pub const NO_GATEWAY_MESSAGE: &str = "the S3 gateway does not run";
 /// The file with environment variables for S3 clients. Later starts read the gateway's address from it.
 const ENV_FILE: &str = "gateway/env";
 const CREDENTIAL_FILE: &str = "gateway/credential.toml";
@@ -97,7 +96,7 @@ impl Gateway {
             Ok(gateway) => Ok(Some(gateway)),
             Err(error) if arg.is_some() => Err(error.context("--s3")),
             Err(error) => {
-                eprint_line(format_args!("cairn: {NO_GATEWAY_MESSAGE}: {error:#}"));
+                eprint_line(format_args!("cairn: {NoGateway}: {error:#}"));
                 Ok(None)
             }
         }

@@ -1,5 +1,6 @@
 //! Waits until the servers started by `cairn up` are ready, and fails early if they never can be.
 
+use super::start_notice::StartNotice::{JoinIncomplete, WaitsForHosts};
 use crate::servers::host::{self, has_external_address};
 use crate::support::find_cluster::is_listening;
 use crate::support::output::eprint_line;
@@ -18,11 +19,6 @@ const OTHER_HOSTS_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Masters that have joined become voters once the cluster has this many masters.
 const VOTERS_MIN: usize = 3;
-/// Message printed instead of "cluster is up" if too few other hosts are running.
-pub const WAITING_MESSAGE: &str =
-    "the servers of this host run, and wait for other hosts: more than half of the masters must run";
-/// Error prefix for a host whose new server failed to start.
-pub const JOIN_ERROR: &str = "this host has not joined completely";
 
 /// Refuses a start that cannot succeed, because all masters belong on this machine, and their directories are
 /// missing.
@@ -66,7 +62,7 @@ pub async fn wait_until_healthy(cluster: &mut Cluster) -> anyhow::Result<Option<
         eprint_line(format_args!("cairn: the other servers of this host go on"));
     }
     if healthy.is_none() {
-        eprint_line(format_args!("cairn: {WAITING_MESSAGE}"));
+        eprint_line(format_args!("cairn: {WaitsForHosts}"));
     }
     Ok(healthy)
 }
@@ -162,7 +158,10 @@ impl NewServers {
             let is_late = began.elapsed() > OTHER_HOSTS_TIMEOUT;
             if let Some(name) = self.0.iter().find(|name| is_late || cluster.pid(name).is_none()) {
                 let log = cluster.dir().join(name).join("log.txt");
-                eprint_line(format_args!("cairn: {JOIN_ERROR}: {name} does not work; see {}", log.display()));
+                eprint_line(format_args!(
+                    "cairn: {JoinIncomplete}: {name} does not work; see {}",
+                    log.display()
+                ));
                 return Ok(false);
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -19,6 +19,7 @@ use crate::timeline::{self, MarkKind};
 use anyhow::{Context, ensure};
 use client::{Client, Config};
 use common::StoreId;
+use common::problem::ProblemCode;
 use common::wire::StoreInfo;
 use name_servers::NameServers;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
@@ -193,7 +194,7 @@ impl Round<'_> {
         self.net().drop_incoming(VICTIM, expression)?;
         self.writer.write_all(self.outcome).await?;
         self.count_effect("packets dropped", self.net().dropped_packets(VICTIM)?)?;
-        self.expect_problem("STORE_UNREACHABLE", VICTIM).await
+        self.expect_problem(ProblemCode::StoreUnreachable, VICTIM).await
     }
 
     /// Only new connections need names, so the leader is killed, too. Health knows nothing of name servers.
@@ -203,7 +204,7 @@ impl Round<'_> {
         self.cluster.kill(&name)?;
         self.writer.write_all(self.outcome).await?;
         self.count_effect("DNS queries unanswered", self.name_servers().take_unanswered())?;
-        self.expect_problem("MASTER_DOWN", &name).await
+        self.expect_problem(ProblemCode::MasterDown, &name).await
     }
 
     async fn shift_clocks(&mut self) -> anyhow::Result<()> {
@@ -211,7 +212,7 @@ impl Round<'_> {
         let _leader = clocks::shift(self.home, self.cluster.pid(&name).context("the leader does not run")?)?;
         let _victim = clocks::shift(self.home, self.worker_pid()?)?;
         self.writer.write_all(self.outcome).await?;
-        self.expect_problem("CLOCKS_DIFFER", "the leader").await?;
+        self.expect_problem(ProblemCode::ClocksDiffer, "the leader").await?;
         clocks::check_new_directory(&self.client).await
     }
 
@@ -230,7 +231,7 @@ impl Round<'_> {
             self.wait_for_store(true).await?;
             tokio::time::sleep(FLAP_HOLD_TIME).await;
         }
-        self.expect_problem("SERVERS_FLAPPING", VICTIM).await
+        self.expect_problem(ProblemCode::ServersFlapping, VICTIM).await
     }
 
     /// The servers notice their lack of descriptors when the writer connects.
@@ -239,7 +240,7 @@ impl Round<'_> {
         let before = limit_descriptors(pid, Some(DESCRIPTORS_MAX))?;
         self.writer.write_all(self.outcome).await?;
         self.wait_for_store(false).await?;
-        self.expect_problem("STORE_NO_DESCRIPTORS", VICTIM).await?;
+        self.expect_problem(ProblemCode::StoreNoDescriptors, VICTIM).await?;
 
         limit_descriptors(pid, before)?;
         timeline::mark_recovery(MarkKind::Step, format!("{VICTIM} has descriptors again"));
@@ -264,13 +265,13 @@ impl Round<'_> {
     }
 
     /// Waits until health reports a problem with this code that names `subject`, and blames no disk.
-    async fn expect_problem(&mut self, code: &str, subject: &str) -> anyhow::Result<()> {
+    async fn expect_problem(&mut self, code: ProblemCode, subject: &str) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
             let problems =
                 self.client.health_report().await.context("ask for the cluster's health")?.problems;
-            let blames_disk = problems.iter().any(|problem| problem.code == "DISK_FAILED");
-            let with_code = problems.iter().filter(|problem| problem.code == code);
+            let blames_disk = problems.iter().any(|problem| problem.is(ProblemCode::DiskFailed));
+            let with_code = problems.iter().filter(|problem| problem.is(code));
             let found = with_code.flat_map(|problem| &problem.items).find(|item| item.contains(subject));
             if let Some(item) = found.filter(|_| !blames_disk) {
                 self.outcome.notes.push(format!("health reported {code}: {item}"));
