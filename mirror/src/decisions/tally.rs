@@ -18,19 +18,25 @@ pub struct Tally {
     written: Vec<u8>,
 }
 
-/// What a change adds to its sum, and the bits that it has in the filter.
-fn marks_of(change: &Change) -> (u64, Vec<usize>) {
+/// The traces that a change leaves in a tally.
+struct Marks {
+    /// What the change adds to its sum.
+    amount: u64,
+    filter_bits: Vec<usize>,
+}
+
+fn marks_of(change: &Change) -> Marks {
     match &change.step {
         // Whether a file seems to shrink depends on the lengths that were reported.
-        Step::Shrink { .. } => (0, vec![]),
+        Step::Shrink { .. } => Marks { amount: 0, filter_bits: vec![] },
         Step::Inode(inode) if inode.has_new_data && !inode.is_new => {
             let step = Step::Inode(Box::new(InodeChange { has_new_data: false, ..(**inode).clone() }));
             let hash = digest(&Change { path: change.path.clone(), step });
             let bits = (0..FILTER_PROBES)
                 .map(|probe| (hash.wrapping_add(probe * (hash >> 32)) % FILTER_BITS) as usize);
-            (if inode.has_new_attributes { hash } else { 0 }, bits.collect())
+            Marks { amount: if inode.has_new_attributes { hash } else { 0 }, filter_bits: bits.collect() }
         }
-        _ => (digest(change), vec![]),
+        _ => Marks { amount: digest(change), filter_bits: vec![] },
     }
 }
 
@@ -45,17 +51,18 @@ impl Tally {
 
     /// Adds a change of the stream.
     pub fn expect(&mut self, change: &Change) {
-        let (amount, bits) = marks_of(change);
+        let Marks { amount, filter_bits } = marks_of(change);
         let sum = &mut self.sums[sum_index(change)];
         *sum = sum.wrapping_add(amount);
-        bits.into_iter().for_each(|bit| self.written[bit / 8] |= 1 << (bit % 8));
+        filter_bits.into_iter().for_each(|bit| self.written[bit / 8] |= 1 << (bit % 8));
     }
 
     /// Takes off a change that the copy has had.
     pub fn find(&mut self, change: &Change) {
-        let (amount, bits) = marks_of(change);
+        let Marks { amount, filter_bits } = marks_of(change);
         let sum = &mut self.sums[sum_index(change)];
-        let has_foreign_data = bits.into_iter().any(|bit| self.written[bit / 8] & (1 << (bit % 8)) == 0);
+        let has_foreign_data =
+            filter_bits.into_iter().any(|bit| self.written[bit / 8] & (1 << (bit % 8)) == 0);
         *sum = sum.wrapping_sub(amount).wrapping_add(has_foreign_data.into());
     }
 

@@ -72,7 +72,11 @@ pub struct MemoryBudget {
 }
 
 /// Memory that is in use until this is dropped.
-pub type MemoryPermit = [OwnedSemaphorePermit; 2];
+#[derive(Debug)]
+pub struct MemoryPermit {
+    _of_caller: OwnedSemaphorePermit,
+    _of_pool: OwnedSemaphorePermit,
+}
 
 impl Default for RequestLimits {
     fn default() -> RequestLimits {
@@ -135,7 +139,8 @@ impl MemoryBudget {
         // pool's queue.
         let both = async {
             let share = self.caller_kib.clone().acquire_many_owned(kib).await.ok()?;
-            Some([share, self.pool_kib.clone().acquire_many_owned(kib).await.ok()?])
+            let pool = self.pool_kib.clone().acquire_many_owned(kib).await.ok()?;
+            Some(MemoryPermit { _of_caller: share, _of_pool: pool })
         };
         match tokio::time::timeout(MEMORY_WAIT_MAX, both).await {
             Ok(Some(reserved)) => Ok(Some(reserved)),
