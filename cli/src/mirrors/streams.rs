@@ -8,8 +8,7 @@ use crate::support::output::{format_bytes, notice, plural, print_as, print_line,
 use crate::support::paths::resolve;
 use anyhow::{Context, Result, anyhow, ensure};
 use client::Client;
-use common::wire::health::events::EventQuery;
-use common::wire::health::events::RESTORED_EVENT;
+use common::wire::health::events::{EventQuery, RESTORED_EVENT};
 use indicatif::{ProgressBar, ProgressStyle};
 use mirror::{
     Chain, Directory, Error, FrameReader, FrameWriter, Outcome, Progress, ReceiveOptions, Received,

@@ -55,8 +55,8 @@ pub fn diverged_notice(name: &[u8]) -> String {
     format!("what was undone stays in the snapshot {}, until you delete that with --force", shown(name))
 }
 
-/// Whether another host has printed a `diverged_notice`. Only the snapshot's name counts, which begins alike in
-/// all builds.
+/// Whether another host has printed a `diverged_notice`. Only the snapshot's name counts, which begins alike
+/// in all builds.
 pub fn names_diverged_snapshot(output: &str) -> bool {
     output.contains(DIVERGED_PREFIX)
 }

@@ -1,4 +1,4 @@
-//! What can be amiss with a cluster that has started. `cairn up` prints these notices, and `cairn up --detach`
+//! What can be amiss with a cluster that has started. `cairn up` prints these notices. With `--detach`, it
 //! finds them in the log of its background process. Both are the same program, so the words may change.
 
 use std::fmt;
