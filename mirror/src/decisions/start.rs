@@ -55,6 +55,12 @@ pub fn diverged_notice(name: &[u8]) -> String {
     format!("what was undone stays in the snapshot {}, until you delete that with --force", shown(name))
 }
 
+/// Whether another host has printed a `diverged_notice`. Only the snapshot's name counts, which begins alike
+/// in all builds.
+pub fn names_diverged_snapshot(output: &str) -> bool {
+    output.contains(DIVERGED_PREFIX)
+}
+
 /// Whether a receiver of version 0.5 has left this snapshot when it failed.
 pub fn is_interruption(name: &[u8]) -> bool {
     is_snapshot_of_mirror(name) && name.ends_with(b"-interrupted")
@@ -147,6 +153,7 @@ pub fn start_of(copy: &DirectorySnapshots, header: &Header, discards_changes: bo
         return Ok(Start::Done);
     }
     name_of_goal(copy, header)?;
+
     let missing = || {
         let name = shown(&header.base_name);
         refused(match copy.named(&header.base_name) {
@@ -160,6 +167,7 @@ pub fn start_of(copy: &DirectorySnapshots, header: &Header, discards_changes: bo
         })
     };
     let base = header.base.map(|base| copy.identified(base).cloned().ok_or_else(missing)).transpose()?;
+
     let point = resume_point(copy).filter(|at| (at.base, at.goal) == (header.base, header.goal));
     let position = point.map(|point| point.position).unwrap_or_default();
     require!(
@@ -169,6 +177,7 @@ pub fn start_of(copy: &DirectorySnapshots, header: &Header, discards_changes: bo
     if point.is_some() {
         return Ok(Start::Resume { base, position });
     }
+
     let Some(unfinished) = copy.state.transfer.filter(|_| !discards_changes) else {
         return Ok(Start::Anew { base, may_roll_back: discards_changes });
     };
