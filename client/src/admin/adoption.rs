@@ -2,7 +2,7 @@
 
 use crate::masters::unpack;
 use crate::support::error::if_supported;
-use crate::{Client, FileKind, Result};
+use crate::{Admin, Client, FileKind, Result};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{MasterRequest, Mutation, Policy};
 use common::wire::path::inode_path;
@@ -25,6 +25,13 @@ pub struct SpaceLack {
     pub needed_bytes: u64,
     /// How much of that fits before the stores are nearly full.
     pub fitting_bytes: u64,
+}
+
+/// What one pass over a directory has counted.
+struct AdoptionPass {
+    names: u64,
+    /// The files that had another policy.
+    adopted: usize,
 }
 
 /// The sum of a label's `Growth` in all pages.
@@ -54,27 +61,6 @@ impl TotalGrowth {
 }
 
 impl Client {
-    /// The space that `apply_policy_to_existing` would lack, after `set_policy` with `proposed` if there is
-    /// one. This changes nothing. Masters of version 0.5 or earlier cannot tell, and report no lack.
-    pub async fn space_lack_of_existing(
-        &self,
-        path: &[u8],
-        proposed: Option<Policy>,
-    ) -> Result<Option<SpaceLack>> {
-        let directory = self.directory_to_adopt(path).await?;
-        let mut labels = BTreeMap::<String, TotalGrowth>::new();
-        let mut next = Some(FileId(0));
-        while let Some(from) = next {
-            let survey = PolicySurvey { directory, proposed: proposed.clone(), from };
-            let Some(page) = if_supported(self.survey_page(survey).await)? else { return Ok(None) };
-            for growth in &page.growth {
-                labels.entry(growth.label.clone()).or_default().add(growth);
-            }
-            next = page.next;
-        }
-        Ok(labels.into_iter().find_map(|(label, total)| total.lack(label)))
-    }
-
     /// Applies the current replication and label policy to all existing files below a directory. The data
     /// moves in the background. Returns the number of file names below it. An interrupted call can be
     /// repeated.
@@ -86,7 +72,7 @@ impl Client {
         for _ in 0..=REPEATED_PASSES_MAX {
             match if_supported(self.adopt_by_survey(directory).await)? {
                 None => return self.adopt_by_listing(directory).await,
-                Some((names, 0)) => return Ok(names),
+                Some(AdoptionPass { names, adopted: 0 }) => return Ok(names),
                 Some(_) => {}
             }
         }
@@ -110,8 +96,8 @@ impl Client {
         unpack!(self.ask(MasterRequest::Survey(Box::new(survey))).await?, Survey, "survey policies")
     }
 
-    /// Makes one pass. Returns the number of names, and that of the files which had another policy.
-    async fn adopt_by_survey(&self, directory: FileId) -> Result<(u64, usize)> {
+    /// Makes one pass over the files below a directory.
+    async fn adopt_by_survey(&self, directory: FileId) -> Result<AdoptionPass> {
         let mut names = 0;
         let mut adopted = 0;
         let mut next = Some(FileId(0));
@@ -120,9 +106,11 @@ impl Client {
             for files in page.files.chunks(ADOPTING_FILES_MAX) {
                 self.adopt_policy(files.to_vec()).await?;
             }
-            (names, adopted, next) = (names + page.names, adopted + page.files.len(), page.next);
+            names += page.names;
+            adopted += page.files.len();
+            next = page.next;
         }
-        Ok((names, adopted))
+        Ok(AdoptionPass { names, adopted })
     }
 
     /// Walks the tree, for masters that know no survey. This can miss files that are renamed meanwhile.
@@ -138,6 +126,7 @@ impl Client {
                 };
             directories
                 .extend(entries.last().filter(|_| has_more).map(|last| (directory, last.name.clone())));
+
             let of_kind = |kind| {
                 entries.iter().filter(move |entry| entry.attr.kind == kind).map(|entry| entry.attr.file)
             };
@@ -158,5 +147,29 @@ impl Client {
             first += ADOPTED_CHUNKS_MAX;
         }
         Ok(())
+    }
+}
+
+impl Admin<'_> {
+    /// The space that [`Client::apply_policy_to_existing`] would lack, after [`Client::set_policy`] with
+    /// `proposed` if there is one. This changes nothing. Masters of version 0.5 or earlier cannot tell, and
+    /// report no lack.
+    pub async fn space_lack_of_existing(
+        self,
+        path: &[u8],
+        proposed: Option<Policy>,
+    ) -> Result<Option<SpaceLack>> {
+        let directory = self.client.directory_to_adopt(path).await?;
+        let mut labels = BTreeMap::<String, TotalGrowth>::new();
+        let mut next = Some(FileId(0));
+        while let Some(from) = next {
+            let survey = PolicySurvey { directory, proposed: proposed.clone(), from };
+            let Some(page) = if_supported(self.client.survey_page(survey).await)? else { return Ok(None) };
+            for growth in &page.growth {
+                labels.entry(growth.label.clone()).or_default().add(growth);
+            }
+            next = page.next;
+        }
+        Ok(labels.into_iter().find_map(|(label, total)| total.lack(label)))
     }
 }

@@ -177,7 +177,8 @@ impl Certificate {
         if let Some(renewed) = renewed {
             let patience = if at_once { ACCEPTANCE_TIMEOUT } else { Duration::ZERO };
             self.use_if_accepted(masters, &renewed, patience).await?;
-            (loaded.file, loaded.is_saved) = (Some(renewed), false);
+            loaded.file = Some(renewed);
+            loaded.is_saved = false;
         }
         if !loaded.is_saved {
             let is_written = loaded.save(path.clone()).await.map_err(|error| {
@@ -224,10 +225,12 @@ impl Certificate {
         let ask_status = || masters.ask_until(&MasterRequest::Status, Instant::now() + REQUEST_TIMEOUT);
         let status = ask_status().await;
         let Ok(MasterReply::Status(status)) = status else { return Err("the masters do not answer".into()) };
+
         let credentials = Credentials::from(Some(credential.clone()));
         let who = Introduction { credentials, ..masters.introduction.clone() };
         let mut last = String::new();
         let distances = masters.group.distances();
+
         loop {
             for (_, addr, _) in &status.masters {
                 match Conn::dial_measuring(addr, &who, Expected::Master, CONNECT_TIMEOUT, distances).await {
@@ -240,6 +243,7 @@ impl Certificate {
                     Err(error) => last = error.to_string(),
                 }
             }
+
             if began.elapsed() >= patience {
                 return Err(format!(
                     "no master accepts the new certificate yet, which takes some seconds after `cairn admin certs rotate`: try \
@@ -269,7 +273,8 @@ impl LoadedCredential {
         let change = move |text: &str| with_certificate(text, &read, new);
         let written = spawn_blocking(move || change_private(&path, change)).await;
         let Some(text) = written.map_err(std::io::Error::other).flatten()? else { return Ok(false) };
-        (self.text, self.is_saved) = (text, true);
+        self.text = text;
+        self.is_saved = true;
         Ok(true)
     }
 }
@@ -367,6 +372,7 @@ async fn refresh_certificate(
         } else {
             RETRY_PAUSE
         };
+
         drop((masters, first.take()));
         if tokio::time::timeout(pause, wake.notified()).await.is_ok() {
             // Rate-limit renewals: every request that fails on the same server wakes this task.

@@ -23,6 +23,15 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::RecvError;
 use tokio::time::timeout;
 
+/// The place in a chunk at which a write begins.
+pub(super) struct WritePlace {
+    pub config: ChunkConfig,
+    /// The offset within the chunk.
+    pub within: u64,
+    /// The bytes that fit into the chunk from there on.
+    pub room: u64,
+}
+
 pub(super) struct WriteOutcome {
     /// From when the write was sent until it ended.
     time: Range<Time>,
@@ -81,6 +90,7 @@ impl OpenFile {
                 if cancel.load(Ordering::Acquire) {
                     return Err(locks_lost_refusal().into());
                 }
+
                 // Wait before choosing the chunk, since writes in flight can change the layout.
                 let most = at..at + data.len().min(WRITE_BYTES_MAX) as u64;
                 while state.must_wait(&most) {
@@ -91,6 +101,7 @@ impl OpenFile {
                     // A new chunk for this data would make the file of the lock's next holder longer.
                     continue;
                 }
+
                 // The data can be that of earlier calls, which do not rely on the locks of this one.
                 let place = match with_ticket(None, self.chunk_for_write(state, at)).await {
                     // Another client has truncated the file or written to it: look at it again.
@@ -101,10 +112,11 @@ impl OpenFile {
                     }
                     place => place?,
                 };
-                let Some((config, within, room)) = place else { continue };
+                let Some(WritePlace { mut config, within, room }) = place else { continue };
                 if at < self.layout(state).await?.len() {
                     self.begin_overwrite(state, &config).await?;
                 }
+
                 let part = data.split_to(data.len().min(room as usize).min(WRITE_BYTES_MAX));
                 let range = at..at + part.len() as u64;
                 at = range.end;
@@ -113,20 +125,22 @@ impl OpenFile {
                     let start = layout.chunks().last().expect("it has a chunk to write to").start;
                     layout.set_last_length(range.end - start);
                 }
+
                 let units = part.len().div_ceil(BYTES_PER_PERMIT) as u32;
                 let room =
                     self.client.inner.write_budget.in_flight_permits.clone().acquire_many_owned(units).await;
                 let room = room.expect("it is never closed");
                 state.in_flight_ranges.push(range.clone());
                 state.window.on_sent(range.end - range.start);
+
                 let io = self.client.inner.io.clone();
-                let mut config = config;
                 let cancel = cancel.clone();
                 let persistent = self.persist_guards.clone();
                 let ended = self.write_ended.clone();
                 let (sender, done) = oneshot::channel();
                 state.in_flight.push(done);
                 let is_small = part.len() <= INLINE_BYTES_MAX;
+
                 let write = async move {
                     let began = boot_time();
                     let mut written =
@@ -150,6 +164,7 @@ impl OpenFile {
                     });
                     ended.notify_waiters();
                 };
+
                 // Sending a large write takes time, so another thread does it.
                 let runtime = Handle::current();
                 if is_small { begin(&runtime, write) } else { drop(runtime.spawn(write)) }
@@ -158,26 +173,25 @@ impl OpenFile {
         })
     }
 
-    /// The chunk for file offset `at`, the offset within the chunk, and the space from there on. `None` if
-    /// the layout had to be changed first: call again. Refused if another client has changed the layout.
-    pub(super) async fn chunk_for_write(
-        &self,
-        state: &mut FileState,
-        at: u64,
-    ) -> Result<Option<(ChunkConfig, u64, u64)>> {
+    /// The place for file offset `at`. `None` if the layout had to be changed first: call again. Refused if
+    /// another client has changed the layout.
+    pub(super) async fn chunk_for_write(&self, state: &mut FileState, at: u64) -> Result<Option<WritePlace>> {
         let layout = self.layout(state).await?;
         let last = layout.chunks().last();
         let open = last.filter(|c| c.config.sealed.is_none() && at >= c.start);
         if let Some(chunk) = open.filter(|c| at - c.start < state.chunk_bytes) {
             let within = at - chunk.start;
-            return Ok(Some((chunk.config.clone(), within, state.chunk_bytes - within)));
+            let room = state.chunk_bytes - within;
+            return Ok(Some(WritePlace { config: chunk.config.clone(), within, room }));
         }
+
         if at < layout.len() {
             let index = layout.chunks().partition_point(|c| c.start + c.length <= at);
             let chunk = &layout.chunks()[index];
             let within = at - chunk.start;
             if chunk.config.handle != ChunkHandle::HOLE {
-                return Ok(Some((chunk.config.clone(), within, chunk.length - within)));
+                let room = chunk.length - within;
+                return Ok(Some(WritePlace { config: chunk.config.clone(), within, room }));
             }
             self.client.inner.layouts.fill_hole(self.file, at, true).await?;
         } else if let Some(chunk) = open {
@@ -200,6 +214,7 @@ impl OpenFile {
             state.push_chunk(part);
             return Ok(None);
         }
+
         state.layout = None;
         Ok(None)
     }
@@ -244,6 +259,7 @@ impl OpenFile {
         state.in_flight_ranges.swap_remove(known.expect("it was under way"));
         state.window.on_ended(range.end - range.start, time.start, time.end);
         state.bump_version();
+
         match outcome {
             Ok(config) => {
                 // The chunk may have been sealed since the write began.
