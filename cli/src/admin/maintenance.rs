@@ -42,7 +42,7 @@ pub async fn run(
         }
         return Ok(());
     };
-    let verdicts = client.plan_joint_stop(&servers, ms, accepts).await?;
+    let verdicts = client.admin().plan_joint_stop(&servers, ms, accepts).await?;
     verdicts.iter().for_each(|verdict| print_verdict(verdict, accepts > StopCost::Nothing, json));
     let Some(refused) = verdicts.iter().find(|verdict| !verdict.allows(accepts)) else { return Ok(()) };
     let names = Vec::from_iter(servers.iter().map(Principal::to_string)).join(", ");

@@ -136,7 +136,7 @@ pub async fn show_or_set(
 
 /// Fails if the existing files would not fit with the proposed policy.
 async fn check_space(client: &Client, dir: &[u8], proposed: Option<Policy>) -> anyhow::Result<()> {
-    let lack = client.space_lack_of_existing(dir, proposed).await?;
+    let lack = client.admin().space_lack_of_existing(dir, proposed).await?;
     let Some(SpaceLack { label, needed_bytes, fitting_bytes, .. }) = lack else { return Ok(()) };
     let within =
         if label.is_empty() { label } else { format!(" within the label {}", printable(label.as_bytes())) };

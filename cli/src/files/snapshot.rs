@@ -63,8 +63,11 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
             Ok(())
         }
         Snapshot::Schedule { dir: None, .. } => {
-            let all =
-                client.schedules().await?.context("the masters are of an earlier build; name a directory")?;
+            let all = client
+                .admin()
+                .schedules()
+                .await?
+                .context("the masters are of an earlier build; name a directory")?;
             if all.is_empty() && !json {
                 println!("no schedules");
             }

@@ -19,6 +19,7 @@ pub(crate) use s3_keys::S3KeyRecord;
 use crate::small_map::SmallMap;
 use crate::{AccessCommand, Answer, AuthorityKey, InitialMember, Metadata, Need, require, require_rules};
 use bincode::{Decode, Encode};
+use common::frozen_text::FrozenText;
 use common::limits::NAME_BYTES_MAX;
 use common::wire::access::{AccessList, AccessReply, MemberItem, Rights, StoreRight};
 use common::wire::client_master::MasterReply;
@@ -99,7 +100,9 @@ pub struct Access {
 }
 
 /// The text of the refusal for callers without a certificate.
-const NEEDS_CREDENTIAL_FILE: &str = "this cluster needs a credential file";
+fn needs_credential_text() -> String {
+    format!("this cluster {}", FrozenText::NeedsCredential)
+}
 
 fn refuse<T>(code: Code, about: impl std::fmt::Display) -> Answer<T> {
     Err(Refusal::new(code, about))
@@ -321,8 +324,8 @@ impl Access {
         let (who, key) = match caller {
             PeerIdentity::Open if !self.is_closed() => return Ok(()),
             // Clients that know no certificates cannot decode `NoRight`.
-            PeerIdentity::Open => return refuse(Code::UnknownVersion, NEEDS_CREDENTIAL_FILE),
-            PeerIdentity::Stranger => return refuse(Code::NoRight, NEEDS_CREDENTIAL_FILE),
+            PeerIdentity::Open => return refuse(Code::UnknownVersion, needs_credential_text()),
+            PeerIdentity::Stranger => return refuse(Code::NoRight, needs_credential_text()),
             // The first leader is about to log the authority.
             PeerIdentity::Member { .. } if !self.has_authority() => {
                 return refuse(Code::Unavailable, "the cluster is being founded");
@@ -351,7 +354,7 @@ impl Access {
             return require(
                 need != Need::ChangeMembers || !self.has_authority(),
                 Code::UnknownVersion,
-                NEEDS_CREDENTIAL_FILE,
+                needs_credential_text(),
             );
         };
         let may = match (need, who) {

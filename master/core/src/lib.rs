@@ -12,7 +12,7 @@ mod chunks;
 pub mod events;
 mod image;
 pub mod leader;
-mod legacy;
+pub mod legacy;
 mod namespace;
 mod objects;
 pub mod planner;
@@ -59,7 +59,7 @@ pub use sharing::cached_places::{AffectedEntry, CacheEffect, CacheableLookup};
 pub use sharing::locks::{LockConflict, Locks};
 pub use sharing::truncations::RecentTruncations;
 pub use snapshots::comparison::Comparison;
-pub use stores::space::CROWDED_PER_MILLE;
+pub use stores::fullness::CROWDED_PER_MILLE;
 pub use stores::{StoreRecord, StoreState, Stores};
 pub use strips::policy::erasure_report;
 pub use tree::inode::{Body, Inode};
@@ -261,7 +261,9 @@ impl Metadata {
             }
             Command::Suspect { store: id, suspected } => store(self.stores.set_suspected(*id, *suspected)),
             Command::Seal { handle, epoch, length } => store(self.seal(*handle, *epoch, *length)),
-            Command::BeginRepair { handle, epoch } => store(self.begin_repair(*handle, *epoch, entry.salt)),
+            Command::BeginRepair { handle, epoch } => {
+                store(legacy::begin_repair_v13(self, *handle, *epoch, entry.salt))
+            }
             Command::Move { handle, epoch, from } => store(self.begin_move(*handle, *epoch, *from)),
             Command::EndMove { handle } => {
                 self.end_move(*handle);

@@ -9,7 +9,7 @@
 //! | `Mutation` | `requests/mutations.rs` | `Metadata::try_mutate` |
 //! | `MasterRequest` that reads the state | `requests/others.rs` | `Metadata::run_query` |
 //! | Another `MasterRequest` | `requests/others.rs` | `Rpc::serve_client` of the master |
-//! | `AccessRequest` | `requests/others.rs` | `Rpc::on_access_request` of the master |
+//! | `AccessRequest` | `requests/others.rs` | `AccessRequests::on_access_request` of the master |
 //!
 //! A request that is an event also needs its text in `events/deeds.rs`.
 //!

@@ -92,7 +92,8 @@ async fn reclaim_for_stores(leader: &Leader, search: &mut ReclaimSearch) -> Opti
         return None;
     };
     if !state.has(Feature::Ledger) {
-        let trash_ns = state.trash_to_delete_early(EXPIRE_INODES_MAX as usize, claimed_ns)?;
+        let trash_ns =
+            master_core::legacy::trash_to_delete_early_v13(&state, EXPIRE_INODES_MAX as usize, claimed_ns)?;
         return Some(Command::Expire {
             before: ExpiryCutoffs { trash_ns, ..Default::default() },
             budget: EXPIRE_INODES_MAX,

@@ -94,7 +94,7 @@ impl Rollback {
     async fn check_room(&self, directory: &Directory, freed_bytes: u64) -> Result<()> {
         let Some(number) = self.number() else { return Ok(()) };
         let needed = self.copied_bytes.saturating_sub(freed_bytes);
-        Ok(directory.client().check_room_to_roll_back(number, needed).await?)
+        Ok(directory.client().admin().check_room_to_roll_back(number, needed).await?)
     }
 
     /// The files that the base lacks, each with a path for requests and its length.

@@ -3,11 +3,12 @@
 use super::{Stats, checks};
 use common::limits::REPLICATION_DEFAULT;
 use common::wire::chunk_master::{Register, StoreReply};
-use common::wire::client_master::{ExpectedKind, MasterReply, Mutation, Owner, Policy, RepairItem};
+use common::wire::client_master::{ExpectedKind, MasterReply, Mutation, Owner, Policy};
 use common::wire::space::ColdPolicy;
 use common::wire::strips::JobReport;
 use common::{ChunkHandle, ClientId, Epoch, Feature, RequestId, Span, StoreId, Time};
 use master_core::leader::{Conversions, NextRepair, Repairs, StoreObservations};
+use master_core::planner::PendingRepair;
 use master_core::{
     CodingJob, Command, ExpiryCutoffs, JobPlan, LogCommand, Metadata, ReclaimSearch, Reply, report_cutoff_ns,
 };
@@ -82,7 +83,7 @@ pub struct Cluster {
     /// The bytes of all copies and rebuilds that have begun.
     pub moved_bytes: u64,
     /// The pending repairs, as the leader lists them for administrators.
-    pub pending_repairs: Vec<RepairItem>,
+    pub pending_repairs: Vec<PendingRepair>,
     repairs: Repairs,
     conversions: Conversions,
     disks: BTreeMap<StoreId, Disk>,

@@ -77,7 +77,7 @@ async fn place_of_master(client: &Client, id: u64, addr: String) -> Place {
             BTreeSet::new()
         }
     };
-    let machine = client.host_of_master(&addr).await.unwrap_or_default();
+    let machine = client.admin().host_of_master(&addr).await.unwrap_or_default();
     let addr_host = addr.rsplit_once(':').map_or(addr.as_str(), |(host, _)| host).to_owned();
     Place { who: Principal::Master(id), machine, addr_host, ips }
 }

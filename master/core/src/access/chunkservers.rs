@@ -3,6 +3,7 @@
 
 use super::{MemberRecord, check_name, refuse};
 use crate::{Answer, Metadata, require, require_rules};
+use common::frozen_text::FrozenText::{NeedsCredential, NeedsIssuedCredential};
 use common::wire::chunk_master::Register;
 use common::{Code, Feature, Principal, PublicKey, ServerId, StoreId};
 
@@ -10,7 +11,9 @@ impl Metadata {
     /// Whether a store may be registered by this chunkserver; `None` if it has no certificate.
     pub(crate) fn may_register(&self, register: &Register, by: Option<ServerId>) -> Answer<()> {
         match by {
-            None if self.access.is_closed() => refuse(Code::NoRight, "a chunkserver needs a credential file"),
+            None if self.access.is_closed() => {
+                refuse(Code::NoRight, format!("a chunkserver {NeedsCredential}"))
+            }
             None => self.may_register_without_certificate(register),
             Some(by) => {
                 require_rules(self.rules, Feature::Certificates, "it")?;
@@ -28,7 +31,7 @@ impl Metadata {
         };
         match all.into_iter().flatten().find(known) {
             Some(server) if self.access.has_authority() => {
-                refuse(Code::NoRight, format!("{server} needs its credential file"))
+                refuse(Code::NoRight, format!("{server} {NeedsIssuedCredential}"))
             }
             _ => Ok(()),
         }

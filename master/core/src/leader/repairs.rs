@@ -6,7 +6,9 @@
 //! `next` until there is nothing more to do.
 
 use super::StoreObservations;
-use crate::planner::{BlockReason, Flaw, KnownStores, Plan, Planner, RepairCursor, StoreView, Traffic};
+use crate::planner::{
+    BlockReason, Flaw, KnownStores, PendingRepair, Plan, Planner, RepairCursor, StoreView, Traffic,
+};
 use crate::{Chunk, Command, Metadata, RepairAttempt, Reply};
 use common::limits::{COPIES_TO_STORE_MAX, DEAD_MS, REPAIR_ATTEMPT_MS};
 use common::wire::chunk_master::StoreReply;
@@ -168,8 +170,8 @@ struct FlawedChunk {
     /// When this leader first saw the flaw.
     since: Time,
     flaw: Flaw,
-    /// Why the repair is blocked; empty if it is not.
-    blocked_reason: &'static str,
+    /// Why the repair is blocked. A copy that is in progress does not count as a reason.
+    blocked_by: Option<BlockReason>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -277,7 +279,7 @@ impl Repairs {
         if let Some(waiting) = self.flawed.get_mut(&handle) {
             waiting.flaw = flaw;
         } else if self.flawed.len() < if flaw.can_wait() { FOUND_CHUNKS_MAX } else { QUEUE_MAX } {
-            self.flawed.insert(handle, FlawedChunk { since: now, flaw, blocked_reason: "" });
+            self.flawed.insert(handle, FlawedChunk { since: now, flaw, blocked_by: None });
         }
     }
 
@@ -310,7 +312,7 @@ impl Repairs {
     /// Forgets repaired chunks, and lists the rest for administrators. The count omits chunks that are safe
     /// but cannot move. A long list blocks the caller for tens of milliseconds, so it is built at most once
     /// per `LIST_FLAWS_EVERY`; other calls return `None`.
-    pub fn list(&mut self, now: Time, state: &Metadata) -> Option<(Vec<RepairItem>, u64)> {
+    pub fn list(&mut self, now: Time, state: &Metadata) -> Option<(Vec<PendingRepair>, u64)> {
         let is_recent = self.listed_at.is_some_and(|at| now.since(at) < LIST_FLAWS_EVERY);
         if is_recent && self.flawed.len() >= FOUND_CHUNKS_MAX {
             return None;
@@ -325,7 +327,7 @@ impl Repairs {
                     // shows crowded racks.
                     Flaw::Unbalanced | Flaw::Leftover => false,
                     Flaw::Crowded | Flaw::WrongLabel => {
-                        waiting.flaw == Flaw::WrongLabel && !waiting.blocked_reason.is_empty()
+                        waiting.flaw == Flaw::WrongLabel && waiting.blocked_by.is_some()
                     }
                     _ => true,
                 };
@@ -335,16 +337,16 @@ impl Repairs {
         Some(self.items(now, state))
     }
 
-    fn items(&self, now: Time, state: &Metadata) -> (Vec<RepairItem>, u64) {
+    fn items(&self, now: Time, state: &Metadata) -> (Vec<PendingRepair>, u64) {
         let live_of = |chunk: &Chunk| state.chunks.holders(chunk).redundancy(|id| state.stores.is_up(id));
         let live = |handle| state.chunk(handle).map_or(0, live_of) as u8;
         let count =
-            self.flawed.values().filter(|w| !w.flaw.can_wait() || w.blocked_reason.is_empty()).count() as u64;
+            self.flawed.values().filter(|w| !w.flaw.can_wait() || w.blocked_by.is_none()).count() as u64;
         let mut waiting: Vec<_> =
             self.flawed.iter().map(|(handle, w)| (w.flaw.can_wait(), live(*handle), *handle)).collect();
         waiting.sort_unstable();
         waiting.truncate(REPAIR_ITEMS_MAX);
-        let item = |(_, live, handle): (bool, u8, ChunkHandle)| RepairItem {
+        let item = |handle: ChunkHandle, live: u8| RepairItem {
             handle,
             live,
             want: state.chunk(handle).map_or(0, |chunk| state.chunks.holders(chunk).full_redundancy() as u8),
@@ -353,9 +355,13 @@ impl Repairs {
                 .map(|r| r.target)
                 .or_else(|| state.jobs.get(&handle)?.rebuild_target()),
             ms: now.since(self.flawed[&handle].since).0 / 1_000_000,
-            why: self.flawed[&handle].blocked_reason.into(),
+            why: self.flawed[&handle].blocked_by.map_or("", BlockReason::text).into(),
         };
-        (waiting.into_iter().map(item).collect(), count)
+        let pending = waiting.into_iter().map(|(_, live, handle)| PendingRepair {
+            item: item(handle, live),
+            blocked_by: self.flawed[&handle].blocked_by,
+        });
+        (pending.collect(), count)
     }
 
     /// Commands that end the attempts that have taken too long, or whose source or target is down, and the
@@ -421,11 +427,11 @@ impl Repairs {
             Err(reason) if urgent.is_some() => {
                 let pause =
                     if reason.is_transient() { self.times.retry_when_busy } else { self.times.retry_delay };
-                self.postpone(handle, now + pause, reason.text());
+                self.postpone(handle, now + pause, reason);
             }
             Err(reason) if flaw == Flaw::WrongLabel && !reason.is_transient() => {
                 self.record_flaw(now, flaw, handle);
-                self.postpone(handle, now, reason.text());
+                self.postpone(handle, now, reason);
             }
             Err(BlockReason::InProgress | BlockReason::Busy) => {}
             Err(_) if flaw >= Flaw::Crowded && flaw != Flaw::Unreadable => _ = self.flawed.remove(&handle),
@@ -440,24 +446,24 @@ impl Repairs {
         self.stores.last_step = Some(chunk.1);
         match reply {
             Reply::Store(StoreReply::Refused { refusal, .. }) => {
-                self.postpone(chunk.1, now + self.times.retry_delay, refusal.code.text());
+                self.postpone(chunk.1, now + self.times.retry_delay, BlockReason::Refused(refusal.code));
             }
             // Dead replicas were removed. Requeue the chunk for its new replica, since the search may reach
             // it again only after millions of other chunks.
             Reply::Store(StoreReply::Config(_)) => _ = self.queue.insert(chunk),
             _ => {
                 if let Some(waiting) = self.flawed.get_mut(&chunk.1) {
-                    waiting.blocked_reason = "";
+                    waiting.blocked_by = None;
                 }
             }
         }
     }
 
     /// Postpones a chunk's repair, and records the reason.
-    fn postpone(&mut self, handle: ChunkHandle, until: Time, why: &'static str) {
+    fn postpone(&mut self, handle: ChunkHandle, until: Time, reason: BlockReason) {
         self.retry_at.insert(handle, until);
         if let Some(waiting) = self.flawed.get_mut(&handle) {
-            waiting.blocked_reason = why;
+            waiting.blocked_by = (reason != BlockReason::InProgress).then_some(reason);
         }
     }
 }

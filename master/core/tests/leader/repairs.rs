@@ -43,7 +43,7 @@ fn begin(config: &ChunkConfig) -> Command {
 fn why(cluster: &Cluster, repairs: &mut Repairs, at: u64) -> String {
     let (mut items, count) = repairs.list(ms(at), &cluster.state).unwrap();
     assert_eq!(count, 1);
-    items.remove(0).why
+    items.remove(0).item.why
 }
 
 #[test]

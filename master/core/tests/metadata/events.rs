@@ -2,12 +2,14 @@
 
 use crate::access::limited::world;
 use crate::driver::{Driver, code};
+use common::problem::{ProblemCode, Subject};
 use common::wire::client_master::{MasterRequest, Mutation, Quota};
 use common::wire::figures::{MINUTES_PER_DAY, MinuteLoad};
+use common::wire::health::Severity;
 use common::wire::health::events::{EVENTS_MAX, EventKind, EventNote, EventQuery};
-use common::wire::health::{HealthReport, Problem, Severity};
 use common::{ClientId, Code, RequestId};
 use master_core::events::{AuditedAction, EventViewer};
+use master_core::findings::{Finding, Findings, Item};
 use master_core::leader::ProblemWatch;
 use master_core::{Command, Metadata, NewEvent, Reply};
 
@@ -122,12 +124,13 @@ fn a_flapping_disk_and_a_hostile_client_do_not_push_the_others_out() {
 #[test]
 fn a_problem_begins_and_ends_once_also_across_leaders() {
     let down = |items: &[&str]| {
-        let code = "STORE_DOWN".into();
-        let items = Vec::from_iter(items.iter().map(|s| s.to_string()));
+        let code = ProblemCode::StoreDown;
+        let items =
+            Vec::from_iter(items.iter().map(|s| Item { subject: Subject::parse(s), text: s.to_string() }));
         let remedy = String::new();
         let problem =
-            Problem { code, severity: Severity::Warning, count: items.len() as u64, items, ms: 0, remedy };
-        HealthReport { problems: vec![problem], ..HealthReport::default() }
+            Finding { code, severity: Severity::Warning, count: items.len() as u64, items, ms: 0, remedy };
+        Findings { problems: vec![problem], ..Findings::default() }
     };
     let mut d = Driver::new();
     let terms: [&[&[&str]]; 2] =
@@ -156,7 +159,7 @@ fn a_full_quota_is_one_problem_under_any_name() {
     let mut watch = ProblemWatch::default();
     let mut notes = vec![];
     for n in 0..5 {
-        let report = d.state.health().report(&Default::default());
+        let report = d.state.health().findings(&Default::default());
         notes.extend(
             [(); 2].iter().flat_map(|()| watch.on_report(&report)).filter(|note| note.code == "QUOTA_LOW"),
         );

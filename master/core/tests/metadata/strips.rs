@@ -135,7 +135,7 @@ fn health_warns_if_a_strip_had_to_move_to_a_rack_that_has_enough() {
     c.build(0..6);
     assert!(c.ask_for_switch().is_ok());
     let crowded = |state: &Metadata| {
-        let problems = state.health().cost_of_next_failure(&LeaderView::default());
+        let problems = state.health().report(&LeaderView::default()).problems;
         problems.into_iter().find(|problem| problem.code == "RACK_CROWDED").map(|problem| problem.items)
     };
     assert_eq!(crowded(&c.d.state), None);
