@@ -63,8 +63,11 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
             Ok(())
         }
         Snapshot::Schedule { dir: None, .. } => {
-            let all =
-                client.schedules().await?.context("the masters are of an earlier build; name a directory")?;
+            let all = client
+                .admin()
+                .schedules()
+                .await?
+                .context("the masters are of an earlier build; name a directory")?;
             if all.is_empty() && !json {
                 println!("no schedules");
             }
@@ -85,7 +88,8 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
         }
         Snapshot::Delete { mut dir, mut names, force } => {
             if let Some((above, name)) = split_snapshot(Path::new(&dir)).filter(|_| names.is_empty()) {
-                (dir, names) = (above, vec![name]);
+                dir = above;
+                names = vec![name];
             }
             let (dir, _) = follow_path(&client, &dir).await?;
             if names.is_empty() {

@@ -11,6 +11,7 @@ use crate::certificates::rotation::CertificateAcceptance;
 use crate::leader::Leader;
 use crate::raft::members;
 use crate::server::Master;
+use common::frozen_text::FrozenText::NeedsCredential;
 use common::limits::{LIST_PAGE_MAX, SESSION_MS};
 use common::wire::access::{AccessReply, AccessRequest, Applicant, MemberItem, Role};
 use common::wire::client_master::MasterReply;
@@ -62,7 +63,7 @@ impl AccessRequests {
                     self.certify(AccessCommand::Enroll { server_uuid, key, name }).await
                 }
                 _ if self.leader.state().access().has_authority() => {
-                    deny(Code::UnknownVersion, "this cluster needs a credential file")
+                    deny(Code::UnknownVersion, format!("this cluster {NeedsCredential}"))
                 }
                 _ => deny(Code::Unexpected, "this cluster has no certificates"),
             };

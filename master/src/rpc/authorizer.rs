@@ -5,6 +5,7 @@ use super::client_ids::ClientIds;
 use super::denied::{RpcResult, deny};
 use crate::leader::Leader;
 use crate::server::Master;
+use common::frozen_text::FrozenText::NeedsCredential;
 use common::wire::client_master::{MasterRequest, Mutation};
 use common::{Code, PeerIdentity, Principal, PublicKey, Refusal, ServerId};
 use master_core::{ClientScope, Need, require};
@@ -69,7 +70,7 @@ impl Authorizer {
         match caller {
             // Clients that know no certificates cannot decode `NoRight`.
             PeerIdentity::Open if !self.master.credentials.accept_plain() => {
-                return deny(Code::UnknownVersion, "this cluster needs a credential file");
+                return deny(Code::UnknownVersion, format!("this cluster {NeedsCredential}"));
             }
             // The local state suffices: an open cluster has no authority, and any master may report its own
             // identity.
@@ -78,7 +79,9 @@ impl Authorizer {
                 return Ok(None);
             }
             PeerIdentity::Stranger if need != Need::Join => {
-                let why = "this cluster needs a credential file; an administrator makes one with `cairn admin client add`";
+                let why = format!(
+                    "this cluster {NeedsCredential}; an administrator makes one with `cairn admin client add`"
+                );
                 return deny(Code::NoRight, why);
             }
             PeerIdentity::Member { .. } if need == Need::Certificate => {
