@@ -11,6 +11,7 @@ use crate::shard::received::{Body, Gate, Received};
 use crate::shard::slow::PendingRequest;
 use crate::shard::transport::{Inbound, Transport};
 use chunkserver_core::io::Input;
+use common::frozen_text::FrozenText::NeedsCredential;
 use common::wire::client_chunk::{Capability, ClientChunk, ClientChunkReply};
 use common::wire::frame::{Header, Kind};
 use common::wire::{self, Caller, Hello, HelloOk};
@@ -25,9 +26,6 @@ use std::time::{Duration, Instant};
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection from an unknown store waits for a table of stores that lists it.
 const TABLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Refusal for a caller without TLS.
-const NEEDS_CREDENTIAL: &str =
-    "this cluster needs a credential file; an administrator makes one with `cairn admin client add`";
 
 /// Accepts connections. Those from this host come over a unix socket.
 pub async fn accept(shard: Rc<Shard>, listener: std::net::TcpListener) {
@@ -124,7 +122,10 @@ async fn connection(
     let Some(first) = reader.checked_frame(is_hello).await? else { return Ok(()) };
     if identity != PeerIdentity::Open && !sock.is_tls() {
         // Use `UnknownVersion`, because older clients print that refusal and do not retry.
-        return Err(Refusal::new(Code::UnknownVersion, NEEDS_CREDENTIAL));
+        let why = format!(
+            "this cluster {NeedsCredential}; an administrator makes one with `cairn admin client add`"
+        );
+        return Err(Refusal::new(Code::UnknownVersion, why));
     }
     if first.header.cluster.0 != 0 && first.header.cluster != shard.cluster {
         return Err(Code::WrongCluster.into());

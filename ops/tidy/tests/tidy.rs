@@ -184,6 +184,34 @@ fn state_machine_versions_are_named_only_in_their_table() {
     }
 }
 
+/// A second answer to one of these questions would need one of these names.
+#[test]
+fn placement_fullness_and_freed_space_have_one_owner_each() {
+    // The names, and the files of the masters' core that may use them.
+    const OWNERS: [(&str, &str); 3] = [
+        ("has_space FULL_PERMILLE CROWDED_PER_MILLE RESERVE_LIMIT_PPM", "fullness.rs"),
+        ("tie_breaker can_take_chunk", "placement.rs planner/targets.rs legacy/repairs.rs"),
+        ("count_deleted_file SUMMED_TRASH_ENTRIES_MAX", "freed.rs"),
+    ];
+    let mut files = vec![];
+    sources(&root().join("master/core/src"), &mut files);
+    files.retain(|file| !file.ends_with("lib.rs") && !file.ends_with("tests.rs"));
+
+    for (names, owners) in OWNERS {
+        let names: BTreeSet<&str> = names.split(' ').collect();
+        let mut unused = names.clone();
+        for file in &files {
+            let is_owner = owners.split(' ').any(|owner| file.ends_with(owner));
+            let code = product_code(file);
+            for name in words(&code).filter_map(|word| names.iter().find(|name| **name == word)) {
+                assert!(is_owner, "{}: `{name}` belongs to {owners}", file.display());
+                unused.remove(name);
+            }
+        }
+        assert!(unused.is_empty(), "these names no longer exist: {unused:?}");
+    }
+}
+
 /// The text of a file without its comments and its module of tests.
 fn product_code(file: &Path) -> String {
     let text = std::fs::read_to_string(file).unwrap();
@@ -408,4 +436,108 @@ fn doc_comments_begin_with_their_subject() {
         faults.extend(first_lines.filter(is_vague).map(|line| format!("{file}: {line}")));
     }
     assert!(faults.is_empty(), "say what is meant:\n{}", faults.join("\n"));
+}
+
+/// Most users of the library administer nothing. The calls that version 0.5 had stay on `Client`, since
+/// released programs use them.
+#[test]
+fn client_gains_no_public_calls_for_administrators() {
+    const RELEASED_CALLS: usize = 84;
+    let mut files = vec![];
+    sources(&root().join("client/src/admin"), &mut files);
+
+    let mut calls = 0;
+    for file in files {
+        let code = product_code(&file);
+        for rest in code.split("impl Client {").skip(1) {
+            let block = rest.split("\n}").next().unwrap();
+            calls += block.lines().filter(|line| line.starts_with("    pub ")).count();
+        }
+    }
+    assert_eq!(calls, RELEASED_CALLS, "new calls belong in an `impl Admin`; released ones stay on `Client`");
+}
+
+/// The path and the code of each file that is no test. The simulator and the drills are tests, too: they check
+/// what users are told.
+fn deciding_sources() -> impl Iterator<Item = (String, String)> {
+    let mut files = vec![];
+    EDGES.iter().for_each(|(dir, _)| sources(&root().join(dir).join("src"), &mut files));
+    files.into_iter().filter_map(|file| {
+        let path = file.strip_prefix(root()).unwrap().display().to_string();
+        let is_test =
+            ["sim/src", "ops/src/drill", "tests.rs", "/tests/"].iter().any(|part| path.contains(part));
+        (!is_test).then(|| (path, product_code(&file)))
+    })
+}
+
+#[test]
+fn a_problem_code_is_spelled_only_in_its_table_and_explained_on_its_page() {
+    const TABLE: &str = "common/src/problem.rs";
+    let table = product_code(&root().join(TABLE));
+    let codes: Vec<&str> = table.split(" = \"").skip(1).filter_map(|row| row.split('"').next()).collect();
+    let spelled_in = |code: &str| codes.iter().find(|name| code.contains(&format!("\"{name}\""))).copied();
+    assert_eq!(spelled_in(r#"note.code != "QUOTA_LOW""#), Some("QUOTA_LOW"));
+    assert_eq!(spelled_in(r#""Follow the remedy of QUOTA_LOW.""#), None);
+
+    for (path, code) in deciding_sources().filter(|(path, _)| path != TABLE) {
+        assert_eq!(spelled_in(&code), None, "{path}: use `ProblemCode`");
+    }
+
+    // No report has `REPLICAS_MISSING`, which is only an event.
+    let page = std::fs::read_to_string(root().join("docs/health.md")).unwrap();
+    for name in codes.iter().filter(|name| **name != "REPLICAS_MISSING") {
+        assert!(words(&page).any(|word| word == *name), "docs/health.md does not explain {name}");
+    }
+}
+
+/// The places where code searches or compares what is named like a message, or looks for several words in any
+/// text. A search for a single character is allowed, since that is how paths and lists are read.
+fn searches_in_messages(code: &str) -> Vec<String> {
+    const MESSAGES: &str =
+        "about why message remedy reason said output item note.text .text() error.to_string()";
+    const SEARCHES: &str = ".contains( .starts_with( .ends_with( .strip_prefix( .strip_suffix( .find( .split( \
+                            .split_once( .rsplit_once( == !=";
+    let code =
+        code.split_whitespace().collect::<Vec<_>>().join(" ").replace(" .", ".").replace(".as_str()", "");
+
+    let mut found = vec![];
+    for (at, search) in SEARCHES.split(' ').flat_map(|search| code.match_indices(search)) {
+        let sought = code[at + search.len()..].trim_start();
+        let literal = sought.strip_prefix('"').and_then(|rest| rest.split('"').next());
+        let is_phrase = literal.map(str::trim).is_some_and(|text| {
+            text.starts_with(char::is_alphabetic) && text.contains(' ') && words(text).count() > 1
+        });
+        let is_message = MESSAGES.split(' ').any(|name| code[..at].trim_end().ends_with(name));
+        let is_text = literal.is_some() || search.starts_with('.') && !sought.starts_with(['\'', '|']);
+        if is_phrase || is_message && is_text {
+            found.push(code[at..].chars().take(60).collect());
+        }
+    }
+    found
+}
+
+#[test]
+fn no_decision_reads_the_text_of_a_message() {
+    // Each of these files both prints and recognizes the words that another process has to find.
+    const OWNERS: [&str; 3] =
+        ["common/src/frozen_text.rs", "cli/src/servers/up/start_notice.rs", "mirror/src/decisions/start.rs"];
+    let refused = [
+        "refusal.about.contains(text)",
+        "note.text\n    .starts_with(UNSEEN)",
+        r#"item.why.as_str() == "busy""#,
+        r#"error.to_string().contains("promoted")"#,
+        r#"line.ends_with("is down")"#,
+    ];
+    for code in refused {
+        assert_eq!(searches_in_messages(code).len(), 1, "{code}");
+    }
+    for code in ["about.starts_with('/')", "reason != BlockReason::Busy", r#"line.strip_prefix("store = ")"#]
+    {
+        assert!(searches_in_messages(code).is_empty(), "{code}");
+    }
+
+    for (path, code) in deciding_sources().filter(|(path, _)| !OWNERS.contains(&path.as_str())) {
+        let found = searches_in_messages(&code);
+        assert!(found.is_empty(), "{path}: decide by an enum, and print it afterwards: {found:?}");
+    }
 }

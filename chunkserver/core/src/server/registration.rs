@@ -1,6 +1,7 @@
 //! Registers a store with the masters: decides after each of their answers whether the store has its lease,
 //! tries again or gives up.
 
+use common::frozen_text::FrozenText;
 use common::limits::SESSION_MS;
 use common::wire::chunk_master::StoreReply;
 use common::{ChunkHandle, Code, Refusal, SessionId, Span, StoreId, Time};
@@ -108,7 +109,8 @@ impl Registration {
 /// only the text distinguishes it from a version mismatch. The second text is for a server whose certificate
 /// is issued, and may be on its way.
 fn demands_certificate(refusal: &Refusal) -> bool {
-    ["needs a credential file", "needs its credential file"].iter().any(|text| refusal.about.contains(text))
+    FrozenText::NeedsCredential.marks(&refusal.about)
+        || FrozenText::NeedsIssuedCredential.marks(&refusal.about)
 }
 
 #[cfg(test)]
