@@ -79,7 +79,7 @@ fn master(c: &mut Criterion) {
             salt += 1;
             let request =
                 PlacementRequest { replicas: 3, chunk_bytes: 1 << 26, label: "", client_rack: "r1", salt };
-            black_box(place(&large, &request))
+            black_box(place(large.storage(), large.step(), &request))
         })
     });
 }

@@ -128,6 +128,6 @@ fn time_of_snapshot(mut masters: Masters) -> anyhow::Result<Duration> {
     let began = Instant::now();
     masters.mutate(Mutation::Snapshot { path: b"/".to_vec(), name: b"now".to_vec() });
     let time = began.elapsed();
-    anyhow::ensure!(masters.state.last_snapshot() == 1, "no snapshot was taken");
+    anyhow::ensure!(masters.state.history().last_snapshot() == 1, "no snapshot was taken");
     Ok(time)
 }

@@ -42,16 +42,16 @@ pub fn repair(chunks: u64, json: bool) -> anyhow::Result<()> {
         masters.create_file(format!("/{}/{file}", file / 1000), rest.min(CHUNKS_PER_FILE))?;
     }
     let built_s = began.elapsed().as_secs_f64();
-    let session = masters.state.store(DEAD_STORE).and_then(|store| store.session());
+    let session = masters.state.storage().store(DEAD_STORE).and_then(|store| store.session());
     let session = session.ok_or_else(|| anyhow::anyhow!("{DEAD_STORE} is not in service"))?;
     masters.apply(Command::StoreDown { store: DEAD_STORE, session });
 
     let state = &masters.state;
     let began = Instant::now();
-    let counts = state.replica_counts(|id| id != DEAD_STORE);
+    let counts = state.storage().replica_counts(|id| id != DEAD_STORE);
     let counted_us = began.elapsed().as_micros() as u64;
     let began = Instant::now();
-    let lost = state.chunks_on(DEAD_STORE).count() as u64;
+    let lost = state.storage().chunks_on(DEAD_STORE).count() as u64;
     let known_us = began.elapsed().as_micros() as u64;
     let began = Instant::now();
     let known = KnownStores { dead: [DEAD_STORE].into(), ..KnownStores::default() };

@@ -37,8 +37,10 @@ impl Cell {
         cell.leader.enter_term(1, Time(0), 0);
         cell.apply(Command::Rules { number: RULES });
         (1..=stores).try_for_each(|n| cell.register(StoreId(n)))?;
-        cell.cursors =
-            vec![TableCursor { version: cell.state.table_version(), next_page: None }; stores as usize];
+        cell.cursors = vec![
+            TableCursor { version: cell.state.storage().table_version(), next_page: None };
+            stores as usize
+        ];
         Ok(cell)
     }
 
@@ -75,7 +77,7 @@ impl Cell {
     }
 
     fn end_lease(&mut self, store: StoreId) -> anyhow::Result<()> {
-        let session = self.state.stores().session_of(store).context("the store has no lease")?;
+        let session = self.state.storage().stores().session_of(store).context("the store has no lease")?;
         self.apply(Command::StoreDown { store, session });
         Ok(())
     }
@@ -90,7 +92,7 @@ impl Cell {
         let near = String::new();
         let mutation = Mutation::Create { path, mode: 0o644, owner, exclusive, parents, chunk, near };
         // Each request creates one chunk, so the handles can number the requests.
-        let request = RequestId { client: ClientId(1), seq: self.state.next_chunk().0 };
+        let request = RequestId { client: ClientId(1), seq: self.state.storage().next_chunk().0 };
         match self.apply(Command::Mutate { request, lowest: request.seq, mutation }) {
             Reply::Client(MasterReply::AttrAndChunk { chunk: Some(chunk), .. }) => Ok(chunk.config),
             other => bail!("no chunk was created: {other:?}"),
@@ -102,7 +104,7 @@ impl Cell {
     fn renew_all(&mut self) -> u64 {
         let mut bytes = 0;
         for store in self.stores() {
-            let Some(session) = self.state.stores().session_of(store) else { continue };
+            let Some(session) = self.state.storage().stores().session_of(store) else { continue };
             let cursor = &mut self.cursors[store.0 as usize - 1];
             let mut has_more = true;
             while has_more {
@@ -196,7 +198,7 @@ pub fn stores(stores: u32, json: bool) -> anyhow::Result<()> {
     let restart_bytes = cell.bytes_after_restart()?;
     let idle = cell.state.clone();
     cell.begin_copies(&chunks);
-    let copies = cell.state.repairs().count();
+    let copies = cell.state.storage().repairs().count();
     let rounds = 10;
     let began = Instant::now();
     (0..rounds).for_each(|_| _ = cell.renew_all());

@@ -132,33 +132,34 @@ fn export_problems(page: &mut Page, report: &HealthReport) {
 fn export_cluster(page: &mut Page, state: &Metadata, live: &BTreeSet<StoreId>, now_ns: u64) {
     let (files, ..) = state.inode_and_chunk_counts();
     page.add(&CLUSTER_FILES, &[], files);
-    page.add(&CLUSTER_CLIENTS, &[], state.client_count());
-    page.add(&CLUSTER_TRASH, &[], state.trash_count());
-    for ReplicaCount { want, live, chunks } in state.replica_counts(|id| live.contains(&id)) {
+    page.add(&CLUSTER_CLIENTS, &[], state.journal().client_count());
+    page.add(&CLUSTER_TRASH, &[], state.namespace().trash_count());
+    for ReplicaCount { want, live, chunks } in state.storage().replica_counts(|id| live.contains(&id)) {
         page.add(&CLUSTER_CHUNKS, &[&want.to_string(), &live.to_string()], chunks);
     }
     for (name, stores) in stores_by_state(state, now_ns) {
         page.add(&CLUSTER_STORES, &[name], stores);
     }
-    let up = || state.all_stores().filter(|(_, store)| store.session().is_some());
+    let up = || state.storage().all_stores().filter(|(_, store)| store.session().is_some());
     page.add(&CLUSTER_CAPACITY, &[], up().map(|(_, store)| store.register.capacity).sum::<u64>());
     page.add(&CLUSTER_USED, &[], up().map(|(_, store)| store.register.used).sum::<u64>());
-    if let Ok(space) = state.space_at(b"/") {
+    if let Ok(space) = state.contents().space_at(b"/") {
         page.add(&CLUSTER_FREE, &[], space.free);
     }
-    page.add(&CLUSTER_REPAIRS, &[], state.repairs().count());
+    page.add(&CLUSTER_REPAIRS, &[], state.storage().repairs().count());
 }
 
 fn export_mirrors(page: &mut Page, state: &Metadata, wall_ns: i64) {
     for role in [MirrorRole::Source, MirrorRole::Copy] {
-        let mirrors = state.mirrors_without_paths(wall_ns).filter(|status| status.mirror.role == role);
+        let mirrors =
+            state.trees().mirrors_without_paths(wall_ns).filter(|status| status.mirror.role == role);
         let age_ms = mirrors.map(|status| status.age_ms).max().unwrap_or(0);
         page.add(&CLUSTER_MIRROR_AGE, &[role.name()], age_ms as f64 / 1e3);
     }
 }
 
 fn export_erasure(page: &mut Page, state: &Metadata, waiting: &[WaitingChunks]) {
-    let Ok(report) = erasure_report(state, b"/") else { return };
+    let Ok(report) = erasure_report(state.contents(), b"/") else { return };
     page.add(&CLUSTER_CODED_CHUNKS, &[], report.coded.chunks);
     page.add(&CLUSTER_CODED, &[], report.coded.bytes);
     page.add(&CLUSTER_CODED_STORED, &[], report.coded.stored_bytes);
@@ -177,12 +178,12 @@ fn export_erasure(page: &mut Page, state: &Metadata, waiting: &[WaitingChunks]) 
 /// The number of stores in each state. Each store counts once, in the first state that fits.
 fn stores_by_state(state: &Metadata, now_ns: u64) -> [(&'static str, u64); 6] {
     let mut counts = ["lost", "down", "maintenance", "draining", "suspected", "up"].map(|name| (name, 0));
-    for (id, store) in state.all_stores() {
+    for (id, store) in state.storage().all_stores() {
         let is_in = [
-            state.is_declared_lost(id),
+            state.storage().is_declared_lost(id),
             store.state == StoreState::Down,
-            state.stores().is_in_maintenance(id, now_ns),
-            state.stores().is_drained(id),
+            state.storage().stores().is_in_maintenance(id, now_ns),
+            state.storage().stores().is_drained(id),
             store.suspected,
             true,
         ];

@@ -524,7 +524,7 @@ impl Leader {
 
     /// The stores that have a lease and a recent heartbeat.
     pub fn live_stores(&self, state: &Metadata) -> BTreeSet<StoreId> {
-        let leased = state.all_stores().filter_map(|(id, store)| Some((id, store.session()?)));
+        let leased = state.storage().all_stores().filter_map(|(id, store)| Some((id, store.session()?)));
         let live = leased.filter(|(id, session)| self.silent_for(*id, *session) <= STORE_LIVE_WITHIN);
         live.map(|(id, _)| id).collect()
     }
@@ -578,14 +578,14 @@ impl Leader {
     /// The clients with lock delegations that lose them, and the next step for each.
     pub fn holders_to_end(&self) -> Vec<(ClientId, EvictionStep)> {
         self.decide(|leadership, state, now| {
-            self.locks.retain_recalls(|holder| state.locks().is_holder(holder));
+            self.locks.retain_recalls(|holder| state.sharing().locks().is_holder(holder));
             leadership.holders_to_evict(now, state)
         })
     }
 
     /// Ends all lock delegations of a client. See `propose` for `term`.
     pub async fn end_locks(&self, holder: ClientId, term: Option<u64>) -> Result<(), NotServing> {
-        let claimed = self.state().locks().claimed_by(holder);
+        let claimed = self.state().sharing().locks().claimed_by(holder);
         self.propose(Command::EndLocks { holder }, term).await?;
         self.locks.on_holder_ended(holder, &claimed);
         Ok(())

@@ -135,7 +135,7 @@ impl Handler for RequestHandler {
     fn connected_as(&self, peer: &Peer) -> Connection {
         let listed = self.0.master.callers.add(peer);
         // A connection with a forged certificate must not overwrite the record of the member's last use.
-        if !self.0.leader.state().is_removed(&peer.identity) {
+        if !self.0.leader.state().callers().is_removed(&peer.identity) {
             self.0.master.last_uses.add(&listed.connected);
         }
         Connection { inbound: InboundState::new(self.0.master.images.clone()), guard: listed }
@@ -165,7 +165,7 @@ impl Handler for RequestHandler {
                     if let MasterReply::Refused { code, .. } = &reply {
                         rpc.master.counters.on_refusal(*code);
                     }
-                    let snapshot = rpc.leader.state().last_snapshot();
+                    let snapshot = rpc.leader.state().history().last_snapshot();
                     Reply::new(reply, vec![]).with_snapshot(snapshot)
                 }),
                 Err(code) => refused(code),

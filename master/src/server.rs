@@ -101,7 +101,7 @@ impl Master {
         let masters = masters.map(|(id, node)| (*id, node.addr.clone(), voters.contains(id))).collect();
         let state = self.leader.state();
         let (files, chunks, degraded) = state.inode_and_chunk_counts();
-        let stores = || state.all_stores().filter(|(id, _)| !state.is_declared_lost(*id));
+        let stores = || state.storage().all_stores().filter(|(id, _)| !state.storage().is_declared_lost(*id));
         let up = stores().filter(|(_, s)| s.session().is_some()).count() as u64;
         Status {
             id: self.id,
@@ -115,7 +115,7 @@ impl Master {
             chunks,
             degraded,
             stores: (stores().count() as u64, up),
-            digest: state.checkpoint_digest(),
+            digest: state.journal().checkpoint_digest(),
             rules: (state.rules(), self.rules_max),
         }
     }
@@ -181,7 +181,7 @@ impl Master {
         for (id, master) in view.masters.iter_mut().filter(|(_, master)| master.silent_ms.is_some()) {
             master.refusal = self.peers.dial_error_of(*id);
         }
-        let report = common_net::task::spawn_blocking(move || state.health().findings(&view)).await;
+        let report = common_net::task::spawn_blocking(move || HealthCheck::new(&state).findings(&view)).await;
         report.map_err(|_| NotServing { code: Code::Unavailable, leader: None })
     }
 }

@@ -79,7 +79,7 @@ pub async fn run(master: Arc<Master>) {
         if used.elapsed() > every || has_filled_up(leader, &reported) {
             used = Instant::now();
             propose_usage(leader, std::mem::take(&mut reported)).await;
-            crowded = leader.state().stores().excess_bytes() > 0;
+            crowded = leader.state().storage().stores().excess_bytes() > 0;
         }
         let is_due = expired.elapsed() > EXPIRE_EVERY;
         // Once a holder is being ended, continue at every tick: programs may be waiting for its locks.
@@ -166,7 +166,10 @@ async fn end_lock_holders(leader: &Leader, term: u64) -> bool {
 
 /// A store's disk usage according to the replicated state.
 fn recorded_space(state: &Metadata, id: StoreId) -> Option<StoreSpace> {
-    state.store(id).map(|store| StoreSpace { capacity: store.register.capacity, used: store.register.used })
+    state
+        .storage()
+        .store(id)
+        .map(|store| StoreSpace { capacity: store.register.capacity, used: store.register.used })
 }
 
 async fn propose_usage(leader: &Leader, mut reported: DiskUsage) {
@@ -218,7 +221,7 @@ async fn expire(leader: &Leader) {
             let state = leader.state();
             let ago = |ms: u64| now_ns.saturating_sub(ms * 1_000_000);
             let before = ExpiryCutoffs {
-                trash_ns: state.trash_cutoff_ns(now_ns, claimed_ns),
+                trash_ns: state.namespace().trash_cutoff_ns(now_ns, claimed_ns),
                 uploads_ns: if leads_long { ago(UPLOAD_EXPIRY_MS) } else { 0 },
                 orphans_ns: if leads_long { orphan_cutoff_ns(now_ns, is_space_needed) } else { 0 },
                 clients_ns: ago(CLIENT_ANSWERS_MS),

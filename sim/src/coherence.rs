@@ -190,7 +190,7 @@ impl World {
         by: &str,
     ) {
         let path = entry_path(directory, name);
-        let at = |state: &Metadata| state.stat(&path).ok().map(|attr| attr.file);
+        let at = |state: &Metadata| state.lookup().stat(&path).ok().map(|attr| attr.file);
         let what = || format!("{by} looks up {}", String::from_utf8_lossy(&path));
         self.check_read(call.seen_position, own, &inode, at, what);
     }
@@ -205,7 +205,13 @@ impl World {
     ) {
         let path = inode_path(inode);
         let what = || format!("{by} reads attributes of {inode}");
-        self.check_read(call.seen_position, own, &attr.cloned(), |state| state.stat(&path).ok(), what);
+        self.check_read(
+            call.seen_position,
+            own,
+            &attr.cloned(),
+            |state| state.lookup().stat(&path).ok(),
+            what,
+        );
     }
 }
 

@@ -350,7 +350,7 @@ impl World {
         }
 
         for handle in &self.handles {
-            self.trace.push(format!("masters: {:?}", self.masters.state.config(*handle)));
+            self.trace.push(format!("masters: {:?}", self.masters.state.storage().config(*handle)));
             for server in self.servers.iter() {
                 let view = server.node.as_ref().and_then(|n| n.chunk_view(*handle));
                 self.trace.push(format!("{} alive {} {view:?}", server.id, server.node.is_some()));
@@ -361,10 +361,10 @@ impl World {
         }
 
         let state = &self.masters.state;
-        let drained: Vec<_> = state.draining().collect();
-        let moving: Vec<_> = state.moving_chunks().collect();
+        let drained: Vec<_> = state.storage().draining().collect();
+        let moving: Vec<_> = state.storage().moving_chunks().collect();
         self.trace.push(format!("drained {drained:?} moving {moving:?}"));
-        self.trace.push(format!("jobs {:?}", state.jobs()));
+        self.trace.push(format!("jobs {:?}", state.storage().jobs()));
         let total = self.plan.options.writers * self.plan.options.writes;
         panic!("stuck: {} of {total} writes are acknowledged at {}", self.oracle.acked().len(), self.now.0);
     }
@@ -397,15 +397,15 @@ impl World {
         let well =
             |s: &Server| s.node.is_some() && s.paused_until.is_none() && s.masters_unreachable_until <= now;
         let unsaid = self.plan.options.losses_unsaid;
-        let gone = |s: &Server| s.lost && (unsaid || self.masters.state.is_declared_lost(s.id));
+        let gone = |s: &Server| s.lost && (unsaid || self.masters.state.storage().is_declared_lost(s.id));
         self.masters.has_leader(self.now)
             && self.network.is_healthy()
-            && self.masters.state.draining().next().is_none()
-            && self.masters.state.moving_chunks().next().is_none()
-            && self.masters.state.jobs().keys().all(|h| self.masters.is_lost(*h))
+            && self.masters.state.storage().draining().next().is_none()
+            && self.masters.state.storage().moving_chunks().next().is_none()
+            && self.masters.state.storage().jobs().keys().all(|h| self.masters.is_lost(*h))
             && self.servers.iter().all(|s| gone(s) || well(s) && self.masters.is_up(s.id))
             && self.handles.iter().all(|h| self.is_fully_replicated(*h))
-            && self.masters.state.forks().all(|h| self.is_fully_replicated(h))
+            && self.masters.state.history().forks().all(|h| self.is_fully_replicated(h))
             && self.puts_are_over()
             && self.clones.are_over()
             && self.truncations.are_over()
@@ -427,7 +427,7 @@ impl World {
         members.len() == self.plan.options.replicas as usize
             && (servers.len() == members.len() || self.plan.options.second_disks == 0)
             && !members.iter().any(|m| self.servers.is_lost(*m))
-            && self.masters.state.repair(handle).is_none()
+            && self.masters.state.storage().repair(handle).is_none()
     }
 
     fn run_next_event(&mut self) {

@@ -214,8 +214,9 @@ impl ClusterLifetime {
                 }
             }
             7 => {
-                let server = self.cluster.state.store(disk).expect("it has registered").server;
-                let undone = self.cluster.state.draining().next().filter(|_| self.rng.random_bool(0.7));
+                let server = self.cluster.state.storage().store(disk).expect("it has registered").server;
+                let undone =
+                    self.cluster.state.storage().draining().next().filter(|_| self.rng.random_bool(0.7));
                 let drain = Mutation::Drain { server: undone.unwrap_or(server), on: undone.is_none() };
                 self.cluster.add_trace(format!("{drain:?}"));
                 self.cluster.mutate(drain);

@@ -8,7 +8,6 @@
 mod agreed_clock;
 mod cache_leases;
 mod conversions;
-pub(crate) mod decisions;
 mod delegation_leases;
 mod expiry_clock;
 pub(crate) mod failure_detector;
@@ -50,6 +49,8 @@ pub use version_limits::{VersionAnswer, VersionLimits};
 
 use common::limits::ORPHAN_MS;
 use common::{ClientId, Time};
+use reports::complaints::Complaints;
+use reports::moves::PrimaryMoves;
 use std::collections::BTreeMap;
 
 /// Start of the log's time, in nanoseconds. It is not 0, so that a point in time `ORPHAN_MS` ago exists in a
@@ -73,8 +74,8 @@ pub struct Leadership {
     lock_holder_contacts: BTreeMap<ClientId, Time>,
     failed_jobs: strip_requests::FailedJobs,
     blocked_chunks: reports::BlockedChunks,
-    primary_moves: reports::moves::PrimaryMoves,
-    complaints: reports::complaints::Complaints,
+    primary_moves: PrimaryMoves,
+    complaints: Complaints,
 }
 
 impl Default for Leadership {
@@ -99,8 +100,8 @@ impl Leadership {
             lock_holder_contacts: BTreeMap::new(),
             failed_jobs: strip_requests::FailedJobs::default(),
             blocked_chunks: reports::BlockedChunks::default(),
-            primary_moves: reports::moves::PrimaryMoves::default(),
-            complaints: reports::complaints::Complaints::default(),
+            primary_moves: PrimaryMoves::default(),
+            complaints: Complaints::default(),
         }
     }
 

@@ -193,9 +193,9 @@ impl<'a> Planner<'a> {
 
     fn for_chunk(self, handle: ChunkHandle) -> Option<ChunkPlanner<'a>> {
         let Planner { state, stores } = self;
-        let chunk = state.chunk(handle)?;
-        let holders = state.chunks.holders(chunk);
-        let label = state.wanted_label(handle, chunk, stores.now_wall_ns());
+        let chunk = state.storage().chunk(handle)?;
+        let holders = state.storage().chunks().holders(chunk);
+        let label = state.contents().wanted_label(handle, chunk, stores.now_wall_ns());
         Some(ChunkPlanner { state, stores, handle, chunk, holders, label })
     }
 
@@ -245,7 +245,7 @@ impl ChunkPlanner<'_> {
     /// All flaws, the most urgent first.
     fn flaws(self) -> impl Iterator<Item = Flaw> {
         // A marked replica may be corrupt, so it counts as missing.
-        let marked = self.store_to_leave().filter(|_| self.state.repair(self.handle).is_none());
+        let marked = self.store_to_leave().filter(|_| self.state.storage().repair(self.handle).is_none());
         let marked = marked.map(|_| Flaw::Missing { live: self.holders.redundancy(|_| true) as u8 - 1 });
         let has = move |flaw: &Flaw| match flaw {
             Flaw::Crowded => self.is_crowded(),
@@ -254,7 +254,7 @@ impl ChunkPlanner<'_> {
             }
             Flaw::Leftover => {
                 self.state.has(Feature::NeedlessCopies)
-                    && !self.state.needless_copies(self.handle, None).is_empty()
+                    && !self.state.storage().needless_copies(self.state.step(), self.handle, None).is_empty()
             }
             _ => self.chunk.length > 0 && self.members().any(|id| self.needs_rebalance(id)),
         };
@@ -269,7 +269,7 @@ impl ChunkPlanner<'_> {
 
     /// The store that the chunk has to leave (`Command::Move`).
     fn store_to_leave(self) -> Option<StoreId> {
-        self.state.repairs.tables().moves.get(&self.handle).copied()
+        self.state.storage().attempts().tables().moves.get(&self.handle).copied()
     }
 
     fn is_in_label(self, id: StoreId) -> bool {

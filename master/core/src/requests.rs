@@ -6,8 +6,8 @@
 //!
 //! | Request | Description | Code |
 //! |---|---|---|
-//! | `Mutation` | `requests/mutations.rs` | `Metadata::try_mutate` |
-//! | `MasterRequest` that reads the state | `requests/others.rs` | `Metadata::run_query` |
+//! | `Mutation` | `requests/mutations.rs` | `Mutations::try_mutate` |
+//! | `MasterRequest` that reads the state | `requests/others.rs` | `Queries::run_query` |
 //! | Another `MasterRequest` | `requests/others.rs` | `Rpc::serve_client` of the master |
 //! | `AccessRequest` | `requests/others.rs` | `AccessRequests::on_access_request` of the master |
 //!
@@ -30,9 +30,9 @@ pub use callers::{ClientScope, DelegationConflict, Need, Requester};
 pub use mutations::describe_mutation;
 pub use others::describe;
 
-use crate::sharing::cached_places::AffectedEntries;
 use crate::tree::refuse;
-use crate::{Answer, Metadata, require};
+use crate::views::caches::AffectedEntries;
+use crate::{Answer, Conflicts, Limits, Lookup, require};
 use common::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX};
 use common::wire::client_master::{MasterRequest, Mutation, SNAPSHOT_DIR};
 use common::wire::path::Route;
@@ -135,12 +135,12 @@ pub(crate) enum Confinement {
     /// Allowed if all the request's paths, files and chunks lie within the client's directory.
     Within,
     /// This function decides, and may rewrite the request to stay within the client's directory.
-    Request(fn(&Metadata, &ClientScope, &mut MasterRequest) -> Answer<()>),
+    Request(fn(Limits, &ClientScope, &mut MasterRequest) -> Answer<()>),
     /// Like `Request`, for a mutation.
-    Mutation(fn(&Metadata, &ClientScope, &mut Mutation, &mut PathRewrites) -> Answer<()>),
+    Mutation(fn(Limits, &ClientScope, &mut Mutation, &mut PathRewrites) -> Answer<()>),
 }
 
-type ConflictFinder<'a> = dyn Fn(&Metadata, Requester) -> Option<DelegationConflict> + Send + Sync + 'a;
+type ConflictFinder<'a> = dyn Fn(Conflicts, Requester) -> Option<DelegationConflict> + Send + Sync + 'a;
 type InvalidationFinder<'a> = dyn Fn(&mut AffectedEntries) + Send + Sync + 'a;
 
 impl<'a> Description<'a> {
@@ -227,10 +227,10 @@ impl<'a> Description<'a> {
     }
 
     /// Sets a callback that finds delegation conflicts which depend on the state, typically with
-    /// `Metadata::conflict_at`. It runs after the paths are checked, and only if there are delegations.
+    /// `Conflicts::conflict_at`. It runs after the paths are checked, and only if there are delegations.
     pub fn conflicts(
         self,
-        find: impl Fn(&Metadata, Requester) -> Option<DelegationConflict> + Send + Sync + 'a,
+        find: impl Fn(Conflicts, Requester) -> Option<DelegationConflict> + Send + Sync + 'a,
     ) -> Self {
         Description { conflict_finder: Some(Box::new(find)), ..self }
     }
@@ -248,11 +248,11 @@ impl<'a> Description<'a> {
     }
 
     /// The file and the chunk that the list of slow requests shows, after the request was answered.
-    pub fn target(&self, state: &Metadata) -> (Option<FileId>, Option<ChunkHandle>) {
+    pub fn target(&self, lookup: Lookup) -> (Option<FileId>, Option<ChunkHandle>) {
         if !self.shows_target {
             return (None, None);
         }
-        let named = || Some(state.stat(&self.paths.last()?.path).ok()?.file);
+        let named = || Some(lookup.stat(&self.paths.last()?.path).ok()?.file);
         (self.files.first().map(|(file, _)| *file).or_else(named), self.chunk.map(|(handle, _)| handle))
     }
 

@@ -112,7 +112,8 @@ pub fn recover(
     }
     let wall =
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).context("the clock is before 1970")?;
-    let (lost, unknown): (Vec<StoreId>, _) = lost.iter().partition(|id| old.state.store(**id).is_some());
+    let (lost, unknown): (Vec<StoreId>, _) =
+        lost.iter().partition(|id| old.state.storage().store(**id).is_some());
     survey.add_newer_stores(unknown, &old.state);
     let recovered = old.state.recover(survey, &lost, wall.as_nanos() as i64);
     let recovered = recovered.map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
@@ -192,8 +193,9 @@ async fn survey_stores(
 ) -> anyhow::Result<StoreSurvey> {
     let listener = tokio::net::TcpListener::bind(&config.listen).await;
     let listener = listener.with_context(|| format!("bind {}; is the port in use?", config.listen))?;
-    let is_awaited = |id: &StoreId| !lost.contains(id) && !state.is_declared_lost(*id);
-    let known: BTreeSet<StoreId> = state.all_stores().map(|(id, _)| id).filter(is_awaited).collect();
+    let is_awaited = |id: &StoreId| !lost.contains(id) && !state.storage().is_declared_lost(*id);
+    let known: BTreeSet<StoreId> =
+        state.storage().all_stores().map(|(id, _)| id).filter(is_awaited).collect();
     let state = state.clone();
     let lost = lost.to_vec();
     let listings = Mutex::default();
@@ -318,17 +320,19 @@ impl SurveyServer {
     fn is_chunkserver(&self, caller: &PeerIdentity) -> bool {
         match caller {
             PeerIdentity::Open => !self.state.access().has_authority(),
-            PeerIdentity::Member { who: Principal::Server(_), .. } => !self.state.is_removed(caller),
+            PeerIdentity::Member { who: Principal::Server(_), .. } => {
+                !self.state.callers().is_removed(caller)
+            }
             PeerIdentity::Member { .. } | PeerIdentity::Stranger => false,
         }
     }
 
     fn on_register(&self, register: Register, by: Option<CertifiedServer>) -> StoreReply {
-        let id = match self.state.stores().may_report_chunks(&register, &self.lost_stores) {
+        let id = match self.state.storage().stores().may_report_chunks(&register, &self.lost_stores) {
             Ok(Some(id)) => id,
             Ok(None) => return StoreReply::RequestChunks { after: None },
             Err(refusal) => {
-                if let Some((id, _)) = self.state.stores().by_uuid(register.uuid) {
+                if let Some((id, _)) = self.state.storage().stores().by_uuid(register.uuid) {
                     self.listings.lock().expect("never poisoned").refused.insert(id, refusal.clone());
                 }
                 return StoreReply::Refused { refusal, leader: None };
@@ -411,7 +415,7 @@ impl Handler for SurveyServer {
             Kind::StoreRequest => match common::wire::decode(&frame.body) {
                 Ok(StoreRequest::Register(register)) => Reply::new(self.on_register(register, by), vec![]),
                 Ok(StoreRequest::AskPosition { uuid }) => {
-                    Reply::new(StoreReply::Position(self.state.log_position_of(uuid)), vec![])
+                    Reply::new(StoreReply::Position(self.state.storage().log_position_of(uuid)), vec![])
                 }
                 Ok(StoreRequest::ReportChunks { uuid, chunks, last }) => Reply::new(
                     self.on_listing(uuid, ListingPage { chunks, ..ListingPage::default() }, last, server),
@@ -439,7 +443,7 @@ impl Handler for SurveyServer {
             Kind::MasterRequest => {
                 let reply = match (common::wire::decode(&frame.body), &self.joining) {
                     (Ok(MasterRequest::Access(AccessRequest::Join { secret, applicant })), Some(joining)) => {
-                        joining.admit(self.state.stores().next_server(), &secret, &applicant)
+                        joining.admit(self.state.storage().stores().next_server(), &secret, &applicant)
                     }
                     _ => MasterReply::refused(Code::Unavailable, ""),
                 };
@@ -517,9 +521,9 @@ mod tests {
         let is_after = |entries: u64, what: &str| {
             let old = read_old_directory(dir).unwrap_or_else(|error| panic!("{what}: {error:#}"));
             assert_eq!(old.last_log_id.index, entries - 1, "{what}");
-            assert_eq!(old.state.checkpoint_digest(), after(entries).checkpoint_digest(), "{what}");
+            assert_eq!(old.state.journal().checkpoint_digest(), after(entries).checkpoint_digest(), "{what}");
             let last = format!("/d{}", (entries - 1) / 2 * 2);
-            assert!(old.state.stat(last.as_bytes()).is_ok(), "{what}");
+            assert!(old.state.lookup().stat(last.as_bytes()).is_ok(), "{what}");
         };
         let disk_space = DiskSpace::open(&images).expect("there is space");
         let mut log = LogStore::open(&dir.join("log"), 1, disk_space.clone()).expect("an empty log opens");

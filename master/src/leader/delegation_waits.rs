@@ -45,7 +45,8 @@ impl DelegationRecaller {
 
     /// Recalls a delegation. Returns whether it was returned or revoked before `until`.
     pub async fn wait_for_return(&self, conflict: DelegationConflict, until: Instant) -> bool {
-        let is_delegated = || self.leader.state().delegated_to(conflict.directory) == Some(conflict.holder);
+        let is_delegated =
+            || self.leader.state().sharing().delegated_to(conflict.directory) == Some(conflict.holder);
         loop {
             let returned = self.returned.notified();
             if !is_delegated() {
@@ -67,7 +68,9 @@ impl DelegationRecaller {
     /// Recalls all delegations in a directory's tree. Returns whether none was left before `until`.
     pub async fn recall_tree(&self, directory: common::FileId, until: Instant) -> bool {
         loop {
-            let Some(conflict) = self.leader.state().conflict_below(directory) else { return true };
+            let Some(conflict) = self.leader.state().conflicts().conflict_below(directory) else {
+                return true;
+            };
             if Instant::now() >= until || !self.wait_for_return(conflict, until).await {
                 return false;
             }
@@ -112,8 +115,8 @@ impl DelegationRecaller {
     async fn revoke_idle(&self) {
         let holders: Vec<ClientId> = {
             let state = self.leader.state();
-            self.leases().retain_holders(|holder| state.is_delegation_holder(holder));
-            state.delegation_holders().collect()
+            self.leases().retain_holders(|holder| state.sharing().is_delegation_holder(holder));
+            state.sharing().delegation_holders().collect()
         };
         let now = Instant::now();
         for holder in holders {
@@ -127,7 +130,8 @@ impl DelegationRecaller {
     pub fn on_returned(&self, holder: ClientId) {
         {
             let state = self.leader.state();
-            self.leases().on_returned(holder, |directory| state.delegated_to(directory) == Some(holder));
+            self.leases()
+                .on_returned(holder, |directory| state.sharing().delegated_to(directory) == Some(holder));
         }
         self.returned.notify_waiters();
     }

@@ -115,9 +115,10 @@ impl Observations {
             .collect();
         let wall_ns = leader.wall_ns();
         let state = leader.state();
-        let down = state.all_stores().filter(|(_, store)| store.session().is_none());
+        let down = state.storage().all_stores().filter(|(_, store)| store.session().is_none());
         let down: BTreeSet<StoreId> = down.map(|(id, _)| id).collect();
-        let suspected = state.all_stores().filter(|(_, store)| store.suspected).map(|(id, _)| id).collect();
+        let suspected =
+            state.storage().all_stores().filter(|(_, store)| store.suspected).map(|(id, _)| id).collect();
         let mut observed = self.0.lock();
         observed.out_of_service.retain(|id| down.contains(id));
         observed.refusing.retain(|_, (_, last)| last.elapsed() < REFUSAL_TTL);
@@ -126,19 +127,20 @@ impl Observations {
         update(&mut observed.silent_masters, silent_masters);
         observed.diverged_masters.retain(|id, _| masters.contains_key(id));
         let down = ages(&observed.down_stores);
-        update_one(&mut observed.mixed_builds, state.health().has_mixed_versions(&down));
-        update_one(&mut observed.low_space, state.health().is_space_low());
-        update_one(&mut observed.few_racks, state.health().has_few_racks());
+        update_one(&mut observed.mixed_builds, HealthCheck::new(&state).has_mixed_versions(&down));
+        update_one(&mut observed.low_space, HealthCheck::new(&state).is_space_low());
+        update_one(&mut observed.few_racks, HealthCheck::new(&state).has_few_racks());
         let view = LeaderView { masters: observed.voters(masters), ..LeaderView::default() };
-        let codes = state.health().cost_of_next_failure(&view).into_iter().map(|problem| problem.code);
+        let codes =
+            HealthCheck::new(&state).cost_of_next_failure(&view).into_iter().map(|problem| problem.code);
         update(&mut observed.failure_risks, codes.collect());
         observed.forget_corruption(&state);
         observed.conditions.expire(&state, wall_ns);
         // A new epoch means that a replica was replaced, unless it belongs to a new conversion job that is
         // still running.
         observed.different_replicas.retain(|handle, (_, epoch)| {
-            let chunk = state.chunk(*handle).filter(|chunk| chunk.code().is_none());
-            chunk.is_some_and(|chunk| chunk.epoch == *epoch || state.jobs().contains_key(handle))
+            let chunk = state.storage().chunk(*handle).filter(|chunk| chunk.code().is_none());
+            chunk.is_some_and(|chunk| chunk.epoch == *epoch || state.storage().jobs().contains_key(handle))
         });
     }
 
@@ -258,7 +260,7 @@ impl Observations {
         let mut observed = self.0.lock();
         // Otherwise a quick restart could count as an outage until the next `update`.
         observed.silent_masters.retain(|id, _| masters.get(id).is_none_or(|member| !member.live));
-        let down = state.all_stores().map(|(id, _)| id).filter(|id| !live.contains(id));
+        let down = state.storage().all_stores().map(|(id, _)| id).filter(|id| !live.contains(id));
         let view = LeaderView {
             now_ns,
             wall_ns: leader.wall_ns(),
@@ -340,7 +342,9 @@ impl Observed {
     fn forget_corruption(&mut self, state: &Metadata) {
         self.corrupt.retain(|id, copies| {
             copies.retain(|_, copy| copy.is_still_reported(Instant::now()));
-            !copies.is_empty() && state.store(*id).is_some() && !state.is_declared_lost(*id)
+            !copies.is_empty()
+                && state.storage().store(*id).is_some()
+                && !state.storage().is_declared_lost(*id)
         });
     }
 
@@ -466,7 +470,9 @@ mod tests {
         }
         observed.forget_corruption(&state);
         assert!(observed.corrupt.keys().eq(&[StoreId(1), StoreId(2)]), "no store has the third id");
-        let Some(session) = state.store(StoreId(2)).and_then(|store| store.session()) else { panic!() };
+        let Some(session) = state.storage().store(StoreId(2)).and_then(|store| store.session()) else {
+            panic!()
+        };
         apply(&mut state, Command::StoreDown { store: StoreId(2), session });
         let request = RequestId { client: ClientId(1), seq: 1 };
         let mutation = Mutation::DeclareLost { store: StoreId(2) };

@@ -25,7 +25,8 @@ impl Reports {
 
     /// Everything that is known about a chunk.
     pub(super) async fn explain_chunk(&self, handle: ChunkHandle) -> RpcResult {
-        let mut report = self.reader.slow_query(move |state, _| state.explain_chunk(handle)).await?;
+        let mut report =
+            self.reader.slow_query(move |state, _| state.contents().explain_chunk(handle)).await?;
         match report.config.code() {
             None => report.config.wait_ms = self.reader.lease_wait_ms(handle),
             Some(_) => {
@@ -45,7 +46,7 @@ impl Reports {
 
     /// The erasure policy of a path, with totals of coded chunks and of chunks that wait for conversion.
     pub(super) async fn erasure_report(&self, path: &[u8]) -> RpcResult {
-        let report = self.reader.query(|state| erasure_report(state, path)).await?;
+        let report = self.reader.query(|state| erasure_report(state.contents(), path)).await?;
         let waiting = self.leader.awaiting_conversion.lock().clone();
         Ok(MasterReply::Erasure(ErasureReport { waiting, ..report }))
     }
@@ -65,7 +66,7 @@ impl Reports {
 
     /// The consequences of declaring a store lost.
     pub(super) async fn remaining_without(&self, store: StoreId) -> RpcResult<Remaining> {
-        self.reader.slow_query(move |state, _| state.impact_of_losing(store)).await
+        self.reader.slow_query(move |state, _| state.contents().impact_of_losing(store)).await
     }
 
     /// Counts chunks by their live replicas.
@@ -73,10 +74,14 @@ impl Reports {
         let (state, live) = self.master.live_stores().await?;
         let able =
             self.leader.decide(|leadership, state, _| leadership.leases.stores_supporting_strips(state));
-        let expected = state.all_stores().map(|(id, _)| id).filter(|id| !state.is_declared_lost(*id));
+        let expected = state
+            .storage()
+            .all_stores()
+            .map(|(id, _)| id)
+            .filter(|id| !state.storage().is_declared_lost(*id));
         Ok(MasterReply::Health(Health {
-            replicas: state.replica_counts(|id| live.contains(&id)),
-            lost: state.health().lost_chunks(),
+            replicas: state.storage().replica_counts(|id| live.contains(&id)),
+            lost: HealthCheck::new(&state).lost_chunks(),
             down: expected.filter(|id| !live.contains(id)).collect(),
             crowded: Planner::new(&state, &StoreView::of(&state, able)).crowded_chunks(),
         }))
@@ -96,8 +101,8 @@ impl Reports {
 /// The chunks that are left on drained servers.
 pub(super) fn drains(state: &Metadata, _now_ns: u64) -> Answer<MasterReply> {
     let item = |server| {
-        let (chunks, copies) = state.copies_left_on(server);
+        let (chunks, copies) = state.storage().copies_left_on(server);
         DrainItem { server, chunks, copies }
     };
-    Ok(MasterReply::Drains(state.draining().map(item).collect()))
+    Ok(MasterReply::Drains(state.storage().draining().map(item).collect()))
 }

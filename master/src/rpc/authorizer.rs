@@ -35,7 +35,7 @@ impl Authorizer {
             PeerIdentity::Member { who: Principal::Master(_), .. } => {
                 let own = self.master.credentials.get();
                 let is_trusted = authority.zip(own).is_some_and(|(authority, own)| own.trusts(&authority));
-                is_trusted && !self.leader.state().is_removed(caller)
+                is_trusted && !self.leader.state().callers().is_removed(caller)
             }
             PeerIdentity::Member { .. } | PeerIdentity::Stranger => false,
         }
@@ -86,8 +86,8 @@ impl Authorizer {
             }
             PeerIdentity::Member { .. } if need == Need::Certificate => {
                 let state = self.leader.state();
-                require(!state.is_removed(caller), Code::CredentialRemoved, "")?;
-                return Ok(state.limits_of(caller));
+                require(!state.callers().is_removed(caller), Code::CredentialRemoved, "")?;
+                return Ok(state.access().limits_of(caller));
             }
             PeerIdentity::Open | PeerIdentity::Stranger | PeerIdentity::Member { .. } => {}
         }
@@ -103,7 +103,7 @@ impl Authorizer {
             caller => caller,
         };
         state.access().authorize(caller, need, now)?;
-        Ok(state.limits_of(caller))
+        Ok(state.access().limits_of(caller))
     }
 
     /// Tells the caller to try again while a new cluster chooses its state machine version.
@@ -158,9 +158,9 @@ impl Authorizer {
         // since it recalls locks first.
         let is_answered = match request {
             MasterRequest::Mutate { mutation: Mutation::Claim { .. }, .. } => false,
-            MasterRequest::Mutate { request, .. } => state.is_answered(*request),
+            MasterRequest::Mutate { request, .. } => state.journal().is_answered(*request),
             _ => false,
         };
-        if is_answered { Ok(()) } else { state.limit_request(limits, &mut request.clone()) }
+        if is_answered { Ok(()) } else { state.limits().limit_request(limits, &mut request.clone()) }
     }
 }

@@ -47,7 +47,7 @@ impl CacheContext {
             MasterRequest::ListPlus { path, .. } => (path, true),
             _ => return read(state),
         };
-        if let Some(found) = state.cacheable_lookup(path) {
+        if let Some(found) = state.caches().cacheable_lookup(path) {
             self.may_cache = match found.inode {
                 Some(directory) if is_listing => {
                     leases.may_cache_listing(now, self.author.lease, state, directory)

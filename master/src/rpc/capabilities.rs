@@ -128,7 +128,7 @@ pub(super) fn with_capabilities(
     let mut keys = std::collections::BTreeMap::new();
     let mut capabilities: Vec<(ChunkHandle, StoreId, Capability)> = vec![];
     for config in chunk_configs(&reply).into_iter().filter(|config| config.handle != ChunkHandle::HOLE) {
-        let write = match state.may_write_chunk(limits, config.handle) {
+        let write = match state.limits().may_write_chunk(limits, config.handle) {
             None if !is_authorized_with_reply => continue,
             may_write => may_write.unwrap_or(false),
         };

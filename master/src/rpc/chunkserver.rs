@@ -88,8 +88,8 @@ impl StoreRequests {
             Err(Denied::Refused(why)) => return refused(why),
             Err(Denied::NotServing(elsewhere)) => return not_serving(elsewhere),
         };
-        let may =
-            server.map_or(Ok(()), |server| self.leader.state().authorize_store_request(server, &request));
+        let may = server
+            .map_or(Ok(()), |server| self.leader.state().storage().authorize_store_request(server, &request));
         match (may, &request) {
             (Ok(()), _) => self.serve_store(request, received, server).await.unwrap_or_else(|reply| reply),
             // `Lapsed` makes the store register again, and that reply names the chunkserver that owns it.
@@ -115,14 +115,14 @@ impl StoreRequests {
                 if register.rack.is_empty() || register.rack.len() > 255 {
                     return Err(refused(Refusal::new(Code::BadArgument, "rack: 1-255 bytes")));
                 }
-                let is_new = self.leader.state().stores().by_uuid(register.uuid).is_none();
+                let is_new = self.leader.state().storage().stores().by_uuid(register.uuid).is_none();
                 if is_new {
                     self.leader
                         .decide(|leadership, state, _| leadership.leases.may_add_store(state))
                         .map_err(refused)?;
                 }
                 // Stores that are added before the first chunk exists cause no event.
-                let is_added = is_new && self.leader.state().next_chunk() > ChunkHandle(1);
+                let is_added = is_new && self.leader.state().storage().next_chunk() > ChunkHandle(1);
                 let rack = register.rack.clone();
                 let command = match server {
                     Some(server) => Command::RegisterBy { server, register },
@@ -180,7 +180,8 @@ impl StoreRequests {
                 reply
             }
             StoreRequest::Condition { store, condition } => {
-                self.read(|state| require(state.store(store).is_some(), Code::NoSuchStore, store)).await?;
+                self.read(|state| require(state.storage().store(store).is_some(), Code::NoSuchStore, store))
+                    .await?;
                 StoreReply::Faults(self.leader.observations.on_condition(&self.leader, store, &condition))
             }
             StoreRequest::Late { store, session, ms } => self.on_slow_disk(store, session, ms).await?,
@@ -204,7 +205,7 @@ impl StoreRequests {
                 self.replace_corrupt_replica(store, handle, epoch, true).await?
             }
             StoreRequest::Figures { store, session, figures, scrub_per_mille } => {
-                if self.read(|state| Ok(state.stores().session_of(store))).await? != Some(session) {
+                if self.read(|state| Ok(state.storage().stores().session_of(store))).await? != Some(session) {
                     return Err(refused(Refusal::new(Code::NotInSession, store)));
                 }
                 self.master.load_histories.add(store, figures, scrub_per_mille.0, Instant::now());
@@ -234,11 +235,11 @@ impl StoreRequests {
                 self.decide(|leadership, state, _| leadership.on_uncode(state, store, handle, epoch)).await?
             }
             StoreRequest::Overwritten { handle, .. } => match self
-                .read(|state| state.decide(&request))
+                .read(|state| state.contents().decide(&request))
                 .await?
             {
                 Decision::Propose(command) => {
-                    let places = |state: &Metadata| Some(state.entries_affected_by_chunk(handle));
+                    let places = |state: &Metadata| Some(state.caches().entries_affected_by_chunk(handle));
                     let dropped = self.master.invalidate_caches(None, places, || command.clone()).await;
                     let InvalidationProof { term, mark, .. } = dropped.map_err(not_serving)?;
                     self.leader.propose_marked(command, Some(term), Some(mark)).await.map_err(not_serving)?;
@@ -259,7 +260,7 @@ impl StoreRequests {
             | StoreRequest::RecordPosition { .. }
             | StoreRequest::ListCopies { .. }
             | StoreRequest::Seal { .. } => {
-                let decision = self.read(|state| state.decide(&request)).await?;
+                let decision = self.read(|state| state.contents().decide(&request)).await?;
                 self.execute(decision, None).await
             }
         })
@@ -357,7 +358,7 @@ impl StoreRequests {
         };
         let lacks = lacks
             .map_err(|error| refused(Refusal::new(Code::Busy, format!("read the Raft log: {error}"))))?;
-        if self.leader.state().store(store).is_some() {
+        if self.leader.state().storage().store(store).is_some() {
             self.leader.observations.on_log_checked(store, lacks);
         }
         if lacks {
@@ -376,9 +377,10 @@ impl StoreRequests {
         }
         let news = self.read(|state| {
             require(state.has(Feature::StoreDetails), Code::UnknownVersion, UNSUPPORTED)?;
-            let found = state.stores().by_uuid(uuid).filter(|(_, s)| s.register.incarnation == incarnation);
+            let found =
+                state.storage().stores().by_uuid(uuid).filter(|(_, s)| s.register.incarnation == incarnation);
             let (id, _) = found.ok_or(Code::NoSuchStore)?;
-            Ok((state.stores().details(id) != Some(&details)).then_some(id))
+            Ok((state.storage().stores().details(id) != Some(&details)).then_some(id))
         });
         let Some(store) = news.await? else { return Ok(StoreReply::Done) };
         Ok(self.propose(Command::StoreDetails { store, details }, None).await)
@@ -388,8 +390,8 @@ impl StoreRequests {
     async fn on_store_label(&self, store: StoreId, label: String) -> StoreResult {
         let has_changed = self.read(|state| {
             require(label.len() <= NAME_BYTES_MAX, Code::BadArgument, "a label has at most 255 bytes")?;
-            require(state.store(store).is_some(), Code::NoSuchStore, store)?;
-            let has_changed = state.stores().label(store) != label;
+            require(state.storage().store(store).is_some(), Code::NoSuchStore, store)?;
+            let has_changed = state.storage().stores().label(store) != label;
             require(!has_changed || state.has(Feature::Tiers), Code::UnknownVersion, UNSUPPORTED)?;
             Ok(has_changed)
         });
@@ -407,7 +409,8 @@ impl StoreRequests {
         matches: impl Fn(&Register) -> bool,
     ) -> StoreResult {
         let found = self.read(|state| {
-            let found = state.stores().by_uuid(uuid).filter(|(_, s)| s.register.incarnation == incarnation);
+            let found =
+                state.storage().stores().by_uuid(uuid).filter(|(_, s)| s.register.incarnation == incarnation);
             let found = found.filter(|(_, s)| matches(&s.register));
             Ok(found.and_then(|(id, s)| s.session().map(|session| (id, session))))
         });

@@ -179,8 +179,9 @@ impl Rpc {
                 self.reader.slow_query(move |s, _| s.answer(limits.as_ref(), request)).await
             }
             MasterRequest::Accounts { after, limit } => {
-                let page =
-                    move |state: &Metadata, now_ns| Ok(state.accounts(limits.as_ref(), after, limit, now_ns));
+                let page = move |state: &Metadata, now_ns| {
+                    Ok(state.trees().accounts(limits.as_ref(), after, limit, now_ns))
+                };
                 self.reader.slow_query(page).await.map(MasterReply::Accounts)
             }
             _ if answerer == Answerer::StateAfterRecall => self.names.look_up(caller, request).await,
@@ -193,7 +194,11 @@ impl Rpc {
                 let comes = took.is_some_and(|took| took.elapsed() < SPACE_REPORT_DELAY);
                 let useless_ns = self.leader.trash_searched_ns.load(Ordering::Relaxed);
                 let check = |state: &Metadata| {
-                    require(comes || state.has_reclaimable_space_after(useless_ns), Code::DiskFull, "")
+                    require(
+                        comes || state.contents().has_reclaimable_space_after(useless_ns),
+                        Code::DiskFull,
+                        "",
+                    )
                 };
                 self.reader.query(check).await.map(|()| MasterReply::Done)
             }
@@ -209,7 +214,7 @@ impl Rpc {
             MasterRequest::Figures { after_ms, limit } => {
                 self.reader
                     .query(|state| {
-                        let is_listed = |store| state.store(store).is_some();
+                        let is_listed = |store| state.storage().store(store).is_some();
                         let figures =
                             self.master.load_histories.older_than(after_ms, limit, Instant::now(), is_listed);
                         Ok(MasterReply::Figures(figures))
@@ -220,14 +225,16 @@ impl Rpc {
             MasterRequest::Minutes => {
                 let wall_ns = self.leader.wall_ns();
                 self.reader
-                    .query(|state| Ok(MasterReply::Minutes(state.load_history().day_before(wall_ns))))
+                    .query(|state| {
+                        Ok(MasterReply::Minutes(state.journal().load_history().day_before(wall_ns)))
+                    })
                     .await
             }
             MasterRequest::Clients => self.reports.clients().await,
             MasterRequest::Largest { path, limit } => {
                 self.reader
                     .slow_query(move |state, _| {
-                        largest_entries(state, &path, limit).map(MasterReply::Largest)
+                        largest_entries(state.trees(), &path, limit).map(MasterReply::Largest)
                     })
                     .await
             }
@@ -238,19 +245,23 @@ impl Rpc {
                 let survey = survey.clone();
                 let wall_ns = self.leader.wall_ns();
                 self.reader
-                    .slow_query(move |state, _| survey_policies(state, &survey, wall_ns, SURVEY_STEPS_MAX))
+                    .slow_query(move |state, _| {
+                        survey_policies(state.contents(), &survey, wall_ns, SURVEY_STEPS_MAX)
+                    })
                     .await
                     .map(MasterReply::Survey)
             }
             MasterRequest::Paths { directories } => {
                 self.reader
-                    .slow_query(|state, _| Ok(MasterReply::Paths(paths_of_directories(state, directories))))
+                    .slow_query(|state, _| {
+                        Ok(MasterReply::Paths(paths_of_directories(state.trees(), directories)))
+                    })
                     .await
             }
             MasterRequest::Scrubs => {
                 self.reader
                     .query(|state| {
-                        let has_lease = |id| state.stores().session_of(id).is_some();
+                        let has_lease = |id| state.storage().stores().session_of(id).is_some();
                         Ok(MasterReply::Scrubs(self.master.load_histories.scrubs(Instant::now(), has_lease)))
                     })
                     .await
@@ -300,7 +311,7 @@ impl Rpc {
                 let wall_ns = self.leader.wall_ns();
                 let found = self
                     .reader
-                    .query(|state| state.snapshots_of(limits.as_ref(), cluster, directory, wall_ns))
+                    .query(|state| state.trees().snapshots_of(limits.as_ref(), cluster, directory, wall_ns))
                     .await;
                 Ok(MasterReply::SnapshotsOf(Box::new(found?)))
             }
@@ -308,7 +319,7 @@ impl Rpc {
                 let wall_ns = self.leader.wall_ns();
                 self.reader
                     .slow_query(move |state, _| {
-                        Ok(MasterReply::Mirrors(state.mirrors(limits.as_ref(), wall_ns)))
+                        Ok(MasterReply::Mirrors(state.trees().mirrors(limits.as_ref(), wall_ns)))
                     })
                     .await
             }

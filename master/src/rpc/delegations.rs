@@ -57,7 +57,7 @@ impl NameRequests {
         let need = describe(&request).needed_right;
         loop {
             self.leader.ensure_linearizable().await?;
-            let read = |state: &Metadata| match state.delegation_conflict(asker, &request) {
+            let read = |state: &Metadata| match state.conflicts().delegation_conflict(asker, &request) {
                 Some(conflict) => Err(conflict),
                 None => Ok(state.answer(limits.as_ref(), request.clone()).unwrap_or_else(refusal)),
             };
@@ -86,7 +86,7 @@ impl NameRequests {
     ) -> RpcResult<Option<MasterReply>> {
         let until = Instant::now() + RECALL_TIMEOUT;
         while let Some(conflict) =
-            self.reader.query(|state| Ok(state.delegation_conflict(asker, request))).await?
+            self.reader.query(|state| Ok(state.conflicts().delegation_conflict(asker, request))).await?
         {
             if !self.delegations.wait_for_return(conflict, until).await {
                 return Ok(Some(still_delegated(&conflict)));
@@ -119,7 +119,10 @@ impl NameRequests {
         loop {
             let conflict = {
                 let state = self.leader.state();
-                state.mutation_conflict(asker, &mutation).filter(|_| !state.is_answered(request))
+                state
+                    .conflicts()
+                    .mutation_conflict(asker, &mutation)
+                    .filter(|_| !state.journal().is_answered(request))
             };
             if let Some(conflict) = conflict {
                 // Only the leader knows whether the holder is alive.
@@ -133,13 +136,14 @@ impl NameRequests {
                 return Ok(Reply::Client(refusal(why)));
             }
             let again = || command(mutation.clone());
-            let places =
-                |state: &Metadata| (!state.is_answered(request)).then(|| state.affected_entries(&mutation));
+            let places = |state: &Metadata| {
+                (!state.journal().is_answered(request)).then(|| state.caches().affected_entries(&mutation))
+            };
             let author = cache.as_ref().map(|cache| cache.author());
             let dropped = self.master.invalidate_caches(author, places, again).await?;
             let InvalidationProof { term, mark, places } = dropped;
             // The copy is needed only if a directory is delegated meanwhile.
-            let may_conflict = self.leader.state().has_delegations();
+            let may_conflict = self.leader.state().sharing().has_delegations();
             let again = may_conflict.then(|| mutation.clone());
             let reply = self.leader.propose_marked(command(mutation), Some(term), Some(mark)).await?;
             if let Some(cache) = &mut cache {
@@ -167,7 +171,7 @@ impl NameRequests {
         let received = Instant::now();
         let until = tokio::time::Instant::now() + Duration::from_millis(LOCK_WAIT_MS);
         self.leader.ensure_linearizable().await?;
-        if !self.leader.state().is_delegation_holder(holder) {
+        if !self.leader.state().sharing().is_delegation_holder(holder) {
             return deny(Code::ClientEnded, format!("holder {holder} of directories"));
         }
         Ok(self.delegations.poll(holder, received, until).await)

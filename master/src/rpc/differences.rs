@@ -52,7 +52,7 @@ impl List {
         let (out, pages) = mpsc::channel(1);
         let work = move || {
             crate::raft::state_machine::lower_priority();
-            let comparison = state.compare(&query);
+            let comparison = state.contents().compare(&query);
             drop(state);
             let mut skipped = 0..after;
             let mut page = DifferencePage::default();
@@ -157,7 +157,8 @@ impl DifferenceRequests {
     ) -> RpcResult {
         let key = ListKey { limited_client: limits.map(|limits| limits.client), id, query };
         let until = Instant::now() + WAIT_MAX;
-        let snapshot = self.reader.query(|state| state.check_comparison(limits.as_ref(), &query)).await?;
+        let snapshot =
+            self.reader.query(|state| state.contents().check_comparison(limits.as_ref(), &query)).await?;
         let mut list = self.lists.find(&key);
         if list.is_none() {
             let is_live = [query.base, query.goal].contains(&TreeVersion::Live);
@@ -168,7 +169,7 @@ impl DifferenceRequests {
             self.reader.wait_until_stores_know(snapshot).await?;
             if !is_live || self.delegations.recall_tree(query.directory, until).await {
                 let state = self.leader.state().clone();
-                state.check_comparison(limits.as_ref(), &query)?;
+                state.contents().check_comparison(limits.as_ref(), &query)?;
                 list = self.lists.add(key, || List::start(state, query, after))?;
             }
         }

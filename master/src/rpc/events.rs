@@ -120,7 +120,7 @@ impl Auditor {
             return None;
         }
         let is_in_change = matches!(request, MasterRequest::Mutate { .. }) && self.master.keeps_events();
-        let last_event = self.leader.state().events().last_number();
+        let last_event = self.leader.state().journal().events().last_number();
         Some(PendingEvent {
             note: self.with_actor(caller, deed.done_note()),
             path: deed.path(),
@@ -137,7 +137,7 @@ impl Auditor {
                 self.on_refusal(caller, None, &Refusal { code: *code, about: about.clone() })
             }
             _ if event.shares_log_entry => {
-                self.master.event_log.log_after(event.last_event, self.leader.state().events())
+                self.master.event_log.log_after(event.last_event, self.leader.state().journal().events())
             }
             MasterReply::Access(AccessReply::Certificate { who, .. }) => {
                 let text = format!("{} ({who})", event.note.text);
@@ -177,7 +177,7 @@ impl Auditor {
         } else {
             EventViewer::Client(by)
         };
-        self.reader.query(|state| Ok(MasterReply::Events(state.events().page(viewer, query)))).await
+        self.reader.query(|state| Ok(MasterReply::Events(state.journal().events().page(viewer, query)))).await
     }
 }
 

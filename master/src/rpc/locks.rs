@@ -53,7 +53,7 @@ impl LockRequests {
             Mutation::Unclaim { of, .. } => Some(LockChange::Releases(*of)),
             Mutation::EndLocks { holder } => {
                 let state = self.leader.state();
-                Some(LockChange::Ends(*holder, state.locks().claimed_by(*holder)))
+                Some(LockChange::Ends(*holder, state.sharing().locks().claimed_by(*holder)))
             }
             Mutation::Fence { last } => Some(LockChange::Fences(*last)),
             Mutation::Evict { holder } => Some(LockChange::Evicts(*holder)),
@@ -74,14 +74,16 @@ impl LockRequests {
             Some(LockChange::Fences(last)) => {
                 self.reader
                     .wait_for_stores("not all stores know of the fence yet", |leadership, state| {
-                        let fence = state.locks().fences().covering(last);
+                        let fence = state.sharing().locks().fences().covering(last);
                         fence.is_none_or(|fence| leadership.leases.all_enforce_fence(state, fence))
                     })
                     .await?;
             }
             Some(LockChange::Evicts(holder)) => {
                 let why = "a write of the evicted mount to a locked file still waits for a replica; see `cairn admin health`";
-                self.reader.wait_for_stores(why, |_, state| !state.locks().is_holder(holder)).await?;
+                self.reader
+                    .wait_for_stores(why, |_, state| !state.sharing().locks().is_holder(holder))
+                    .await?;
             }
         }
         Ok(())
@@ -92,7 +94,7 @@ impl LockRequests {
     async fn check_range(&self, of: Lockable, wanted: &WantedRange) -> RpcResult<RangeState> {
         self.leader.ensure_linearizable().await?;
         let state = self.leader.state();
-        state.locks().require_holder(wanted.holder)?;
+        state.sharing().locks().require_holder(wanted.holder)?;
         Ok(self.leader.locks.check_range(&state, of, wanted))
     }
 
@@ -119,7 +121,7 @@ impl LockRequests {
     /// client's lease.
     pub(super) async fn recalls(&self, holder: ClientId) -> RpcResult {
         let received = Instant::now();
-        self.reader.query(|state| state.locks().require_holder(holder)).await?;
+        self.reader.query(|state| state.sharing().locks().require_holder(holder)).await?;
         self.leader.on_holder_contact(holder, received);
         Ok(MasterReply::Recalls(self.leader.locks.recalls(holder, LONG_POLL_TIMEOUT).await))
     }

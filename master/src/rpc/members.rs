@@ -211,7 +211,7 @@ impl GroupChanges {
         let who = Principal::Master(id);
         // An admitted master may be outside the group: it was not added yet, or this request is a retry of a
         // removal that an earlier leader began.
-        let was_admitted = self.leader.state().was_assigned(who);
+        let was_admitted = self.leader.state().callers().was_assigned(who);
         if !was_admitted || members(&self.leader.raft).contains_key(&id) {
             self.leave_group(id, force).await?;
         }

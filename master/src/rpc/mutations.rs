@@ -99,7 +99,11 @@ impl Mutations {
         let Mutation::Forget { store } = mutation else { return Ok(()) };
         let check = |state: &Metadata| {
             require(state.has(Feature::StoreDetails), Code::UnknownVersion, UNSUPPORTED)?;
-            if state.is_answered(request) { Ok(()) } else { state.may_forget_store(*store) }
+            if state.journal().is_answered(request) {
+                Ok(())
+            } else {
+                state.storage().may_forget_store(*store)
+            }
         };
         self.reader.query(check).await
     }
@@ -119,7 +123,7 @@ impl Mutations {
         let is_settled = short_for.min(self.leader.led_for()) >= PROPOSAL_SETTLED_AFTER;
         require(is_settled, Code::Unavailable, "the disk is full; another master may lead")?;
         self.leader.ensure_linearizable().await?;
-        let is_answered = self.leader.state().is_answered(request);
+        let is_answered = self.leader.state().journal().is_answered(request);
         Ok(require(is_answered, Code::MasterFull, format_args!("master {}", self.master.id))?)
     }
 }

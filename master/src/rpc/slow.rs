@@ -108,7 +108,7 @@ fn describe(request: &MasterRequest, state: &Metadata) -> SlowRequest {
         MasterRequest::Access(request) => (variant_name(request), None),
         request => (variant_name(request), None),
     };
-    let (file, chunk) = master_core::describe(request).target(state);
+    let (file, chunk) = master_core::describe(request).target(state.lookup());
     SlowRequest { store: None, kind, request: number, file, chunk, ago_ms: 0, steps: vec![] }
 }
 

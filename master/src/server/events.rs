@@ -37,10 +37,10 @@ impl Master {
 
     /// Records an event. If `term` is given, the event is proposed only in that term.
     pub async fn record_event(&self, note: EventNote, term: Option<u64>) {
-        let before = self.leader.state().events().last_number();
+        let before = self.leader.state().journal().events().last_number();
         let command = Command::Event(Box::new(NewEvent { note: note.clone(), path: None, change: None }));
         if self.keeps_events() && self.leader.propose(command, term).await.is_ok() {
-            self.event_log.log_after(before, self.leader.state().events())
+            self.event_log.log_after(before, self.leader.state().journal().events())
         } else {
             log(&note)
         }

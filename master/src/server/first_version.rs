@@ -21,7 +21,7 @@ impl FirstVersion {
         let state = leader.state();
         state.rules() < self.rules_max
             && !self.is_accepted.load(Ordering::Relaxed)
-            && state.all_stores().next().is_none()
+            && state.storage().all_stores().next().is_none()
     }
 
     /// Lets the cluster serve with the version that is in effect.

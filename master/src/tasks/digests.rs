@@ -22,7 +22,7 @@ fn differs(own: DigestAt, other: DigestAt) -> Option<bool> {
 pub async fn compare(master: &Master, others: impl Iterator<Item = (u64, Conn)>) {
     let asked = others.map(|(id, conn)| async move {
         let Some(status) = conn.status(REPLY_TIMEOUT).await else { return };
-        let own = master.leader.state().checkpoint_digest();
+        let own = master.leader.state().journal().checkpoint_digest();
         if let Some(differs) = differs(own, status.digest) {
             master.leader.observations.on_comparison(id, differs);
         }

@@ -65,12 +65,12 @@ async fn delete(
 ) -> Result<Reply, NotServing> {
     let mutation = batch.as_mutation();
     let until = Instant::now() + RECALL_TIMEOUT;
-    let conflict = || master.leader.state().mutation_conflict(Requester::Other, &mutation);
+    let conflict = || master.leader.state().conflicts().mutation_conflict(Requester::Other, &mutation);
     // If a delegation stays, the state machine refuses the entry.
     while let Some(conflict) = conflict().filter(|_| Instant::now() < until) {
         delegations.wait_for_return(conflict, until).await;
     }
-    let places = |state: &Metadata| Some(state.affected_entries(&mutation));
+    let places = |state: &Metadata| Some(state.caches().affected_entries(&mutation));
     let InvalidationProof { term, mark, .. } =
         master.invalidate_caches(None, places, || batch.command()).await?;
     master.leader.propose_marked(batch.command(), Some(term), Some(mark)).await

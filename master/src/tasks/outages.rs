@@ -92,7 +92,7 @@ async fn judge_gap(master: &Master) -> bool {
     };
     let is_recorded = || {
         let wall_ns = leader.wall_ns();
-        outage.is_recorded(leader.state().events(), wall_ns)
+        outage.is_recorded(leader.state().journal().events(), wall_ns)
     };
     if !is_recorded() {
         master.record_event(outage.note(), Some(term)).await;

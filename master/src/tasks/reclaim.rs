@@ -35,7 +35,11 @@ pub async fn run(master: Arc<Master>) {
             leader.trash_searched_ns.store(0, Ordering::Relaxed);
             continue;
         };
-        if leader.state().has_reclaimable_space_after(leader.trash_searched_ns.load(Ordering::Relaxed)) {
+        if leader
+            .state()
+            .contents()
+            .has_reclaimable_space_after(leader.trash_searched_ns.load(Ordering::Relaxed))
+        {
             *leader.reclaimable_space_seen.lock() = Some(Instant::now());
         }
         reclaim_for_quotas(leader, term).await;
@@ -46,7 +50,7 @@ pub async fn run(master: Arc<Master>) {
         search_at = Instant::now() + if command.is_some() { SPACE_COUNTED_AFTER } else { SEARCH_EVERY };
         if let Some(command) = command {
             let stores: Vec<String> =
-                leader.state().stores().crowded().map(|(id, _)| id.to_string()).collect();
+                leader.state().storage().stores().crowded().map(|(id, _)| id.to_string()).collect();
             tracing::warn!(
                 stores = stores.join(" "),
                 "disks are nearly full: deleting the oldest files in the trash now"
@@ -74,7 +78,7 @@ pub async fn run(master: Arc<Master>) {
 async fn reclaim_for_quotas(leader: &Leader, term: u64) {
     let claimed_ns = orphans_known_ns(leader);
     for _ in 0..ENTRIES_PER_ROUND_MAX {
-        let Some(reclaim) = leader.state().reclaim_for_quotas(claimed_ns) else { return };
+        let Some(reclaim) = leader.state().namespace().reclaim_for_quotas(claimed_ns) else { return };
         // Without a majority nothing is decided, and the next round tries again.
         if leader.propose(Command::Reclaim(reclaim), Some(term)).await.is_err() {
             return;
@@ -85,22 +89,27 @@ async fn reclaim_for_quotas(leader: &Leader, term: u64) {
 /// The command that frees space on nearly full stores, if any.
 async fn reclaim_for_stores(leader: &Leader, search: &mut ReclaimSearch) -> Option<Command> {
     let claimed_ns = orphans_known_ns(leader);
-    let crowded =
-        Some(leader.state()).filter(|state| state.stores().excess_bytes() > 0).map(|state| state.clone());
+    let crowded = Some(leader.state())
+        .filter(|state| state.storage().stores().excess_bytes() > 0)
+        .map(|state| state.clone());
     let Some(state) = crowded else {
         leader.trash_searched_ns.store(0, Ordering::Relaxed);
         return None;
     };
     if !state.has(Feature::Ledger) {
-        let trash_ns =
-            master_core::legacy::trash_to_delete_early_v13(&state, EXPIRE_INODES_MAX as usize, claimed_ns)?;
+        let trash_ns = master_core::legacy::trash_to_delete_early_v13(
+            state.contents(),
+            EXPIRE_INODES_MAX as usize,
+            claimed_ns,
+        )?;
         return Some(Command::Expire {
             before: ExpiryCutoffs { trash_ns, ..Default::default() },
             budget: EXPIRE_INODES_MAX,
         });
     }
     let mut taken = std::mem::take(search);
-    let round = common_net::task::spawn_blocking(move || (taken.run_round(&state, claimed_ns), taken));
+    let round =
+        common_net::task::spawn_blocking(move || (taken.run_round(state.contents(), claimed_ns), taken));
     // The round is cancelled only when the master ends.
     let (ReclaimFinding { reclaim, exhausted_until_ns: useless_until_ns }, searched) = round.await.ok()?;
     *search = searched;

@@ -67,7 +67,7 @@ async fn monitor_term(master: &Master, term: u64) {
         *master.last_health.lock() = report.clone().map(Findings::into_report);
         if let Some(report) = report {
             if master.keeps_events() {
-                problems.set_open_problems(master.leader.state().events().open_problems());
+                problems.set_open_problems(master.leader.state().journal().events().open_problems());
             }
             for note in master.leader.observations.mark_planned(&master.leader, problems.on_report(&report)) {
                 master.record_event(note, Some(term)).await;
@@ -82,6 +82,7 @@ fn new_leader_note(master: &Master, term: u64) -> EventNote {
     let state = master.leader.state();
     let own = Principal::Master(master.id).to_string();
     let last = state
+        .journal()
         .events()
         .after(0)
         .rfind(|event| event.note.code == LEADER_EVENT)
@@ -100,10 +101,12 @@ fn new_leader_note(master: &Master, term: u64) -> EventNote {
 }
 
 async fn record_load(master: &Master, term: u64) {
-    if !master.keeps_events() || master.leader.state().load_history().has_minute(master.leader.wall_ns()) {
+    if !master.keeps_events()
+        || master.leader.state().journal().load_history().has_minute(master.leader.wall_ns())
+    {
         return;
     }
-    let is_listed = |store| master.leader.state().store(store).is_some();
+    let is_listed = |store| master.leader.state().storage().store(store).is_some();
     let mut histories = master.load_histories.last_minute(Instant::now(), is_listed);
     histories.retain(|history| history.samples.first().is_some_and(|(age_ms, _)| *age_ms <= 3 * FIGURES_MS));
     if let Some(load) = Load::of_all(&histories) {

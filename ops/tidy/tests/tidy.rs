@@ -117,10 +117,10 @@ const LAYERS: &[Layers] = &[
     },
     Layers {
         krate: "master/core",
-        order: "leader planner image events answers objects sharing namespace policies legacy tiers snapshots replicas strips chunks access stores requests tree small_map",
-        // A description of a request names the code that finds what mounts must invalidate
-        // (`AffectedEntries`), so that all that is known of a request stands in one place.
-        exceptions: &[("requests", "sharing")],
+        order: "leader planner image events metadata legacy ops views state requests tree small_map",
+        // A description of a request names the code that confines it, finds its conflicts and finds what
+        // mounts must invalidate, so that all that is known of a request stands in one place.
+        exceptions: &[("requests", "views")],
     },
     Layers {
         krate: "chunkserver",

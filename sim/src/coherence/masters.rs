@@ -110,16 +110,23 @@ impl World {
         path: Vec<u8>,
     ) -> Option<LookupResult> {
         let request = MasterRequest::Lookup { path: path.clone() };
-        while self.masters.borrow().state.delegation_conflict(Requester::Other, &request).is_some() {
+        while self
+            .masters
+            .borrow()
+            .state
+            .conflicts()
+            .delegation_conflict(Requester::Other, &request)
+            .is_some()
+        {
             self.tasks.sleep_ms(2).await;
         }
 
         let now = self.tasks.now();
         let masters = &mut *self.masters.borrow_mut();
         masters.serving_term(now)?;
-        let found = masters.state.cacheable_lookup(&path)?;
+        let found = masters.state.caches().cacheable_lookup(&path)?;
         let may = masters.caches.may_cache(now, lease, &masters.state, &found);
-        let attr = masters.state.stat(&path).ok();
+        let attr = masters.state.lookup().stat(&path).ok();
         let read_ns = masters.state.clock_ns();
 
         self.add_trace(|| {
@@ -201,10 +208,10 @@ impl World {
                     return None;
                 }
                 was_healthy &= masters.quorum_lost_at.is_none();
-                let concerned = if masters.state.is_answered(request) {
+                let concerned = if masters.state.journal().is_answered(request) {
                     vec![]
                 } else {
-                    masters.state.affected_entries(&mutation)
+                    masters.state.caches().affected_entries(&mutation)
                 };
                 let state = &masters.state;
                 let is_harmless = || state.has_no_effect(&command);
@@ -219,7 +226,7 @@ impl World {
             self.check_wait(now.since(began), began, was_healthy);
         };
 
-        let was_answered = self.masters.borrow().state.is_answered(request);
+        let was_answered = self.masters.borrow().state.journal().is_answered(request);
         let answer: ReplySlot = Rc::default();
         let requester = self.tasks.current();
         let entry =
@@ -305,7 +312,7 @@ impl World {
         let masters = &mut *self.masters.borrow_mut();
         let mut states = self.states.borrow_mut();
         let stamp_ns = now.0.max(masters.state.clock_ns() + 1);
-        let is_first = !masters.state.is_answered(request);
+        let is_first = !masters.state.journal().is_answered(request);
         let entry = LogCommand { log_time_ns: stamp_ns, wall_ns: stamp_ns as i64, salt: 1, command };
         let Reply::Client(reply) = masters.state.apply(&entry) else { panic!("no client's answer") };
         states.push((now, masters.state.clone()));

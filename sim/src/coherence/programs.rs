@@ -134,7 +134,7 @@ impl UncachedClient {
     /// Acquires a directory's delegation and creates a name under it. Such a creation sends no invalidation.
     async fn change_under_delegation(&mut self, path: &[u8], name: &[u8]) {
         let world = self.world.clone();
-        let inode = |path: &[u8]| world.masters.borrow().state.stat(path).ok().map(|attr| attr.file);
+        let inode = |path: &[u8]| world.masters.borrow().state.lookup().stat(path).ok().map(|attr| attr.file);
         let Some(directory) = inode(path) else { return };
         let request = |request| Mutation::Delegation(request);
         self.change(request(DelegationRequest::Delegate { holder: HOLDER, directory })).await;
@@ -144,8 +144,8 @@ impl UncachedClient {
         let reserved = self.change(request(reserve)).await;
         world.tasks.sleep_ms(world.tasks.random(0..200)).await;
         let place = Place { directory, name: name.to_vec() };
-        let has_directory = world.masters.borrow().state.delegated_to(directory) == Some(HOLDER);
-        let is_free = world.masters.borrow().state.stat(&entry_path(directory, name)).is_err();
+        let has_directory = world.masters.borrow().state.sharing().delegated_to(directory) == Some(HOLDER);
+        let is_free = world.masters.borrow().state.lookup().stat(&entry_path(directory, name)).is_err();
         if let Some(MasterReply::Delegation(DelegationReply::Reserved { first: inode, .. })) = reserved
             && has_directory
             && is_free
@@ -160,8 +160,9 @@ impl UncachedClient {
             while self.change(request(batch.clone())).await.is_none() {}
         }
         loop {
-            let held =
-                |directory: &FileId| world.masters.borrow().state.delegated_to(*directory) == Some(HOLDER);
+            let held = |directory: &FileId| {
+                world.masters.borrow().state.sharing().delegated_to(*directory) == Some(HOLDER)
+            };
             let directories: Vec<FileId> =
                 inode(&entry_path(directory, name)).into_iter().chain([directory]).filter(held).collect();
             if directories.is_empty() {

@@ -12,7 +12,7 @@ impl State {
         self.writers.iter().all(|writer| !writer.awaits_reply)
             && self.are_all_up()
             && (!bounds.repair || members.len() == REPLICAS)
-            && self.masters.state.repair(CHUNK).is_none()
+            && self.masters.state.storage().repair(CHUNK).is_none()
             && members.iter().all(|member| self.read(*member).is_some())
     }
 

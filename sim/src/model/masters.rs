@@ -59,7 +59,7 @@ impl Masters {
         let mut next = self.clone();
         let reply = next.state.apply(&entry);
         next.state.check();
-        next.config = next.state.config(CHUNK).ok();
+        next.config = next.state.storage().config(CHUNK).ok();
 
         match entry.command {
             Command::Copy { .. } => next.copies.attempts += 1,
@@ -73,9 +73,10 @@ impl Masters {
         }
 
         let state = &next.state;
-        let moves: Vec<_> = state.moving_chunks().collect();
-        let changes = (state.repair(CHUNK), moves, state.removals(), next.copies);
-        next.hash = hash_of(&(state.chunk(CHUNK), &next.config, changes, state.store_table()));
+        let moves: Vec<_> = state.storage().moving_chunks().collect();
+        let changes = (state.storage().repair(CHUNK), moves, state.storage().removals(), next.copies);
+        next.hash =
+            hash_of(&(state.storage().chunk(CHUNK), &next.config, changes, state.storage().store_table()));
         next.config_hash = hash_of(&next.config);
         next.log_hash = hash_of(&(self.log_hash, entry));
         (Rc::new(next), reply)
@@ -86,18 +87,18 @@ impl Masters {
     }
 
     pub fn session(&self, store: StoreId) -> Option<SessionId> {
-        self.state.store(store)?.session()
+        self.state.storage().store(store)?.session()
     }
 
     pub fn instructions(&self, store: StoreId) -> Instructions {
-        let (removals, _) = self.state.removals_for(store, REMOVALS_MAX);
-        Instructions { removals, repairs: self.state.repairs_for(store) }
+        let (removals, _) = self.state.storage().removals_for(store, REMOVALS_MAX);
+        Instructions { removals, repairs: self.state.storage().repairs_for(store) }
     }
 
     /// How long a new primary waits for removed replicas. Their leases do not expire here, but they learn of
     /// the removal before any time passes.
     pub fn removal_wait_ms(&self) -> u64 {
-        if self.state.removals().unconfirmed_stores(CHUNK).is_empty() { 0 } else { SESSION_MS }
+        if self.state.storage().removals().unconfirmed_stores(CHUNK).is_empty() { 0 } else { SESSION_MS }
     }
 
     /// The entry with which the planner begins this copy, if it is possible now.
@@ -111,7 +112,7 @@ impl Masters {
 
     /// The entry with which the leader ends a copy whose source or target is down.
     pub fn end_copy(&self, now: Time) -> Option<Command> {
-        self.state.repair(CHUNK)?;
+        self.state.storage().repair(CHUNK)?;
         Repairs::default().end_late_attempts(now, &self.state).pop()
     }
 
@@ -128,10 +129,10 @@ impl Masters {
             | QueryKind::Join { .. }
             | QueryKind::Seal { .. } => {
                 let session = self.session(store).expect("a store that asks has a lease");
-                self.state.decide(&query.request(store, session))
+                self.state.contents().decide(&query.request(store, session))
             }
             QueryKind::Silent { epoch, .. } if config.epoch != epoch || config.primary != store => {
-                self.state.config_for_store(CHUNK).map(Decision::Answer)
+                self.state.storage().config_for_store(CHUNK).map(Decision::Answer)
             }
             QueryKind::Silent { suspect, .. } if self.session(suspect).is_some() => {
                 Err(Refusal::new(Code::Busy, "it is alive"))

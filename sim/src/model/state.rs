@@ -106,7 +106,7 @@ impl State {
         state.apply(Command::Rules { number: RULES });
         assert_eq!(state.masters.state.rules(), RULES);
 
-        for store in state.stores() {
+        for store in state.storage().stores() {
             state.restart(store, bounds);
             state.act(Action::Deliver(Link::Masters { to: store }), bounds);
         }
@@ -196,7 +196,7 @@ impl State {
     fn renew_lease(&mut self, store: StoreId) {
         let Some(session) = self.masters.session(store) else { return };
         let Instructions { removals, repairs } = self.masters.instructions(store);
-        let next_chunk = self.masters.state.next_chunk();
+        let next_chunk = self.masters.state.storage().next_chunk();
         let mut answer = HeartbeatAnswer::extending(session, START_TIME, ENDLESS_LEASE_MS, next_chunk);
         answer.renewal.removals = removals;
         answer.renewal.repairs = repairs;
@@ -334,7 +334,7 @@ impl State {
 
     /// Adds each repair or move that the leader can begin.
     fn add_copies(&self, bounds: &Bounds, actions: &mut Vec<Action>) {
-        if self.masters.state.repair(CHUNK).is_some() {
+        if self.masters.state.storage().repair(CHUNK).is_some() {
             return;
         }
         let members = &self.masters.config().members;

@@ -68,11 +68,12 @@ impl World {
     /// from ending is stuck. The first chunk is spared, so that moves are left for its writers.
     pub(super) fn report_falsely(&mut self) {
         let state = &self.masters.state;
-        let suspect = state.all_stores().find(|(_, store)| store.suspected).map(|(id, _)| id);
+        let suspect = state.storage().all_stores().find(|(_, store)| store.suspected).map(|(id, _)| id);
         assert_eq!(suspect, None, "a store is suspected, although only clients are faulty");
 
-        let goes_on =
-            self.faults_left > 0 || state.draining().next().is_some() || state.repairs().next().is_some();
+        let goes_on = self.faults_left > 0
+            || state.storage().draining().next().is_some()
+            || state.storage().repairs().next().is_some();
         if !goes_on || self.handles.len() < 2 || !self.rng.random_bool(FALSE_REPORT_CHANCE) {
             return;
         }

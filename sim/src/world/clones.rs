@@ -216,7 +216,7 @@ impl World {
             let config = self.masters.config(to);
             self.writers[0] = Writer { config, pending: None, writes_left: 0, ..self.writers[0].clone() };
             self.writers[0].seq += 1;
-            if self.masters.state.locks().fences().covering(self.writers[0].id).is_some() {
+            if self.masters.state.sharing().locks().fences().covering(self.writers[0].id).is_some() {
                 self.on_fenced(0);
             }
 

@@ -59,7 +59,7 @@ pub(super) struct DegradedStreams {
 impl DegradedStreams {
     /// The present coding of a chunk, unless it is known already or a store of its data is down.
     fn new_coding(&self, masters: &Masters, servers: &Servers, handle: ChunkHandle) -> Option<Coding> {
-        let config = masters.state.config(handle).ok()?;
+        let config = masters.state.storage().config(handle).ok()?;
         let code = config.code()?;
         let known = self.codings.get(&handle);
         if known.is_some_and(|known| known.config.epoch == config.epoch) {

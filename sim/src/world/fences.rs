@@ -46,7 +46,10 @@ impl World {
         assert_eq!(self.mutate(begin), MasterReply::Done);
         self.writers[writer].id = ids.id(0);
         // Each holder locks a different byte of its writer's first file.
-        let Some(chunk) = self.masters.state.chunk(self.handles[writer % self.handles.len()]) else { return };
+        let Some(chunk) = self.masters.state.storage().chunk(self.handles[writer % self.handles.len()])
+        else {
+            return;
+        };
         let holder = ids.holder();
         let of = Lockable { file: chunk.file, flock: false };
         let range =
@@ -70,7 +73,7 @@ impl World {
     /// A store has refused a writer as fenced.
     pub(super) fn on_fenced(&mut self, writer: usize) {
         let id = self.writers[writer].id;
-        let locks = self.masters.state.locks();
+        let locks = self.masters.state.sharing().locks();
         assert!(locks.fences().covering(id).is_some(), "{id} is refused, but not fenced");
         let ids = WriterIds::of(id);
         match locks.require_holder(ids.holder()) {
@@ -83,10 +86,11 @@ impl World {
     pub(super) fn confirm_fences(&mut self) {
         let state = &self.masters.state;
         let leader = &mut self.masters.leader;
-        state.locks().holders().for_each(|holder| leader.on_holder_contact(holder, self.now));
+        state.sharing().locks().holders().for_each(|holder| leader.on_holder_contact(holder, self.now));
 
         let is_enforced = |last: &mut ClientId| {
             state
+                .sharing()
                 .locks()
                 .fences()
                 .covering(*last)
@@ -100,7 +104,7 @@ impl World {
             if step == EvictionStep::Release {
                 self.check_nothing_uncommitted(holder);
                 self.trace.push(format!("{} release {holder:?}", self.now.0));
-                let claimed = self.masters.state.locks().claimed_by(holder);
+                let claimed = self.masters.state.sharing().locks().claimed_by(holder);
                 self.apply(Command::EndLocks { holder });
                 claimed.into_iter().for_each(|of| self.check_late_truncation(holder, of));
                 self.fencing.enforced_fences.push((holder, self.now));
@@ -111,7 +115,7 @@ impl World {
     /// Checks I13: a truncation that has waited since before the loss of its lock would not change the file.
     fn check_late_truncation(&self, holder: ClientId, of: Lockable) {
         let mut state = self.masters.state.clone();
-        let before = state.layout(of.file, 0, u32::MAX);
+        let before = state.contents().layout(of.file, 0, u32::MAX);
         let Ok(MasterReply::Layout { chunks, .. }) = &before else { return };
         let only = chunks.last().map(|last| last.config.handle);
         let mutation = Mutation::Empty { file: of.file, only, chunk: false, near: String::new() }
@@ -119,7 +123,7 @@ impl World {
         let command = Command::Mutate { request: RequestId { client: holder, seq: 1 }, lowest: 1, mutation };
         state.apply(&LogCommand { log_time_ns: self.now.0, wall_ns: 0, salt: 0, command });
         assert!(
-            state.layout(of.file, 0, u32::MAX) == before,
+            state.contents().layout(of.file, 0, u32::MAX) == before,
             "{holder:?} empties {} without its lock",
             of.file
         );
@@ -128,13 +132,15 @@ impl World {
     /// Checks I13: unless a primary has failed, no write commits after its writer's locks are released.
     fn check_nothing_uncommitted(&self, holder: ClientId) {
         let state = &self.masters.state;
-        let is_first_epoch = |handle| state.config(handle).is_ok_and(|config| config.epoch.number() == 1);
+        let is_first_epoch =
+            |handle| state.storage().config(handle).is_ok_and(|config| config.epoch.number() == 1);
         if !self.handles.iter().copied().all(is_first_epoch) {
             return;
         }
-        let claimed = state.locks().claimed_by(holder);
-        let is_locked =
-            |handle| state.chunk(handle).is_some_and(|chunk| claimed.iter().any(|of| of.file == chunk.file));
+        let claimed = state.sharing().locks().claimed_by(holder);
+        let is_locked = |handle| {
+            state.storage().chunk(handle).is_some_and(|chunk| claimed.iter().any(|of| of.file == chunk.file))
+        };
         for server in
             self.servers.iter().filter(|server| server.incarnation == 1 && self.masters.is_up(server.id))
         {

@@ -43,7 +43,7 @@ impl World {
     /// store, unlike a real one, answers its peers before its first lease.
     fn may_roll_back(&self, n: usize, image: &DiskImage) -> bool {
         let Some(position) = self.servers[n].log_position() else { return false };
-        let recorded = self.masters.state.log_position_of(uuid(n));
+        let recorded = self.masters.state.storage().log_position_of(uuid(n));
         let is_alone = self.plan.options.positions_unreported;
         (is_alone || image.log_position < recorded || image.log_position >= position)
             && self.masters.has_leader(self.now)
@@ -55,7 +55,7 @@ impl World {
     pub(super) fn compare_position(&mut self, n: usize) -> bool {
         let Some(position) = self.servers[n].log_position() else { return true };
         let Ok(Decision::Answer(reply)) =
-            self.masters.state.decide(&StoreRequest::AskPosition { uuid: uuid(n) })
+            self.masters.state.contents().decide(&StoreRequest::AskPosition { uuid: uuid(n) })
         else {
             panic!("the masters do not tell a position");
         };
@@ -80,7 +80,8 @@ impl World {
             return;
         }
         self.run_until("a replica lacks committed writes for good", |world| {
-            let configs = world.handles.iter().filter_map(|handle| world.masters.state.config(*handle).ok());
+            let configs =
+                world.handles.iter().filter_map(|handle| world.masters.state.storage().config(*handle).ok());
             configs.filter(|config| config.code().is_none()).all(|config| {
                 let nodes = config
                     .members
@@ -104,7 +105,7 @@ impl World {
         let server = &mut self.servers[n];
         let state = &mut self.masters.state;
         if let Some(request) = server.recorded.report(server.id, session, position)
-            && let Ok(Decision::Propose(command)) = state.decide(&request)
+            && let Ok(Decision::Propose(command)) = state.contents().decide(&request)
             && let Reply::Store(reply) =
                 state.apply(&LogCommand { log_time_ns: 0, wall_ns: 0, salt: 0, command })
         {

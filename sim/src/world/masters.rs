@@ -88,22 +88,22 @@ impl Masters {
 
     /// Whether the masters consider a store alive.
     pub fn is_up(&self, id: StoreId) -> bool {
-        self.state.store(id).is_some_and(|s| s.session().is_some())
+        self.state.storage().store(id).is_some_and(|s| s.session().is_some())
     }
 
     /// The configuration of a chunk at the masters.
     pub fn config(&self, handle: ChunkHandle) -> ChunkConfig {
-        self.state.config(handle).expect("the chunk is not deleted")
+        self.state.storage().config(handle).expect("the chunk is not deleted")
     }
 
     /// Whether the masters report the chunk as lost.
     pub fn is_lost(&self, handle: ChunkHandle) -> bool {
-        self.state.is_lost(handle)
+        self.state.storage().is_lost(handle)
     }
 
     /// Whether the masters have deleted the chunk.
     pub fn is_deleted(&self, handle: ChunkHandle) -> bool {
-        self.state.chunk(handle).is_none()
+        self.state.storage().chunk(handle).is_none()
     }
 
     /// Adds the time for which a new primary must wait for removed replicas.
@@ -135,7 +135,8 @@ impl World {
 
     /// Starts or ends the drain of a server.
     pub(super) fn drain(&mut self, n: usize, on: bool) {
-        let server = self.masters.state.store(self.servers[n].id).expect("it has registered").server;
+        let server =
+            self.masters.state.storage().store(self.servers[n].id).expect("it has registered").server;
         self.trace.push(format!("{} drain {n} {on}", self.now.0));
         self.mutate(Mutation::Drain { server, on });
     }
@@ -211,7 +212,7 @@ impl World {
             used: 0,
             confirmed,
             // Simulated stores need no address table, so they claim to have the latest.
-            table: self.masters.state.table_version(),
+            table: self.masters.state.storage().table_version(),
             snapshot: known,
         };
         let heartbeat = Heartbeat {
@@ -289,7 +290,7 @@ impl World {
                 leader.on_job_report(self.now, state, store, handle, epoch, report)
             }
             StoreRequest::Uncode { store, handle, epoch } => leader.on_uncode(state, store, handle, epoch),
-            request => state.decide(&request),
+            request => state.contents().decide(&request),
         };
 
         match decision {
@@ -301,7 +302,8 @@ impl World {
                 _ => self.on_failure_report(ask, store),
             },
             decision => {
-                let before = self.masters.state.config(ask.handle).map_or(vec![], |config| config.members);
+                let before =
+                    self.masters.state.storage().config(ask.handle).map_or(vec![], |config| config.members);
                 let reply = self.carry_out(decision);
                 if let (QueryKind::Join { replica, .. }, StoreReply::Config(config)) = (ask.kind, &reply)
                     && config.members.contains(&replica)
@@ -486,13 +488,13 @@ impl World {
     /// Occasionally aborts a copy or move, or starts a move, at random.
     fn disturb_repairs(&mut self) {
         let goes_on = self.elapsed_ms() < self.plan.options.span_ms + ABORT_PERIOD_MS;
-        for (handle, repair) in self.masters.state.repairs().collect::<Vec<_>>() {
+        for (handle, repair) in self.masters.state.storage().repairs().collect::<Vec<_>>() {
             if self.rng.random_bool(ABORT_CHANCE) && goes_on {
                 self.apply(Command::EndRepair { handle, attempt: repair.attempt });
             }
         }
-        for (handle, _) in self.masters.state.moving_chunks().collect::<Vec<_>>() {
-            if self.masters.state.repair(handle).is_none() && self.rng.random_bool(ABORT_CHANCE) {
+        for (handle, _) in self.masters.state.storage().moving_chunks().collect::<Vec<_>>() {
+            if self.masters.state.storage().repair(handle).is_none() && self.rng.random_bool(ABORT_CHANCE) {
                 self.apply(Command::EndMove { handle });
             }
         }
@@ -500,12 +502,12 @@ impl World {
         if self.faults_left == 0 {
             return;
         }
-        let forks: Vec<ChunkHandle> = self.masters.state.forks().collect();
+        let forks: Vec<ChunkHandle> = self.masters.state.history().forks().collect();
         let others = [forks, self.clones.chunks(), self.puts.chunks()].concat();
         for handle in self.handles.clone().into_iter().chain(others) {
             let is_healthy = !self.masters.is_deleted(handle)
                 && !self.masters.is_lost(handle)
-                && !self.masters.state.needs_repair(handle);
+                && !self.masters.state.storage().needs_repair(handle);
             let chance = if self.puts.is_declared_but_unfinished(&self.masters, handle) {
                 UNFINISHED_MOVE_CHANCE
             } else {

@@ -79,8 +79,8 @@ impl Put {
     /// Strips of an unfinished chunk would be shorter than its declared length.
     fn check_not_coded(&self, masters: &Masters) {
         for handle in &self.handles {
-            let is_coded =
-                masters.state.jobs().contains_key(handle) || masters.config(*handle).code().is_some();
+            let is_coded = masters.state.storage().jobs().contains_key(handle)
+                || masters.config(*handle).code().is_some();
             assert!(!is_coded, "{handle} is coded before its put has ended");
         }
     }
@@ -294,7 +294,7 @@ impl World {
 
     /// Reads a random block from a random store, if the file can be found by its name.
     fn read_put(&mut self, number: usize) {
-        let Ok(attr) = self.masters.state.stat(&self.puts.all[number].path) else { return };
+        let Ok(attr) = self.masters.state.lookup().stat(&self.puts.all[number].path) else { return };
         assert_eq!(attr.length, self.puts.all[number].source.len() as u64, "the length of {}", attr.file);
 
         let block: u64 = self.rng.random_range(0..attr.length / BLOCK_BYTES);

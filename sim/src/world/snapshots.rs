@@ -25,7 +25,7 @@ impl World {
         if !self.masters.has_leader(self.now) {
             return;
         }
-        let name = format!("s{}", self.masters.state.last_snapshot() + 1).into_bytes();
+        let name = format!("s{}", self.masters.state.history().last_snapshot() + 1).into_bytes();
         let mutation = Mutation::Snapshot { path: b"/".to_vec(), name: name.clone() };
         let MasterReply::Snapshots(list) = self.mutate(mutation) else { panic!("no snapshot") };
         let number = list[0].number;
@@ -64,7 +64,7 @@ impl World {
                 if left == 0 {
                     continue;
                 }
-                let fork = self.masters.state.chunk_as_of(taken.number, handle);
+                let fork = self.masters.state.history().chunk_as_of(taken.number, handle);
                 if self.masters.is_lost(fork) {
                     continue;
                 }

@@ -79,10 +79,10 @@ impl World {
         };
         self.trace.push(format!("{} {command:?}", self.now.0));
         let state = &self.masters.state;
-        let job = state.jobs().get(&handle).cloned();
-        let epoch = state.chunk(handle).map(|chunk| chunk.epoch);
+        let job = state.storage().jobs().get(&handle).cloned();
+        let epoch = state.storage().chunk(handle).map(|chunk| chunk.epoch);
         let reply = apply(self);
-        let has_switched = self.masters.state.chunk(handle).map(|chunk| chunk.epoch) != epoch;
+        let has_switched = self.masters.state.storage().chunk(handle).map(|chunk| chunk.epoch) != epoch;
         if let (Command::Recoded { .. }, Some(CodingJob::Building { plan, .. }), true) =
             (command, job, has_switched)
         {
@@ -198,7 +198,7 @@ impl World {
     }
 
     fn may_keep_copy(&self, store: StoreId, copy: ChunkHandle) -> bool {
-        let Ok(config) = self.masters.state.config(copy.chunk()) else { return false };
+        let Ok(config) = self.masters.state.storage().config(copy.chunk()) else { return false };
         let is_used = match copy.position() {
             Some(position) => config.code().is_some() && config.members.get(position) == Some(&store),
             None => config.code().is_none(),

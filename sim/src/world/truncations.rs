@@ -131,7 +131,7 @@ impl World {
         let is_outdated = cached.primary != current.primary && self.rng.random_bool(STALE_CONFIG_CHANCE);
         let config = if is_outdated { cached.clone() } else { current };
 
-        let file = self.masters.state.chunk(handle).expect("it has a file").file;
+        let file = self.masters.state.storage().chunk(handle).expect("it has a file").file;
         let number = self.truncations.all.len();
         let is_sealed = config.sealed.is_some();
         let truncation = Truncation {
@@ -168,7 +168,9 @@ impl World {
     /// stale, refreshes the configuration and retries.
     fn remove_data(&mut self, number: usize, change: Mutation) -> MasterReply {
         let Truncation { handle, file, ref config, .. } = self.truncations.all[number];
-        let Ok(MasterReply::Layout { mut chunks, .. }) = self.masters.state.layout(file, 0, u32::MAX) else {
+        let Ok(MasterReply::Layout { mut chunks, .. }) =
+            self.masters.state.contents().layout(file, 0, u32::MAX)
+        else {
             panic!("{file:?} has no layout");
         };
         chunks.retain({
@@ -274,7 +276,7 @@ impl World {
     /// Continues after the masters have truncated the file.
     fn on_file_truncated(&mut self, number: usize, length: u64) {
         let handle = self.truncations.all[number].handle;
-        let snapshot = self.masters.state.last_snapshot();
+        let snapshot = self.masters.state.history().last_snapshot();
         self.trace.push(format!("{} truncation {number} of {handle} leaves {length}", self.now.0));
         self.truncations.all[number].applied = Some(AppliedTruncation { length, at: self.now, snapshot });
         if self.rng.random_bool(CLIENT_CRASH_CHANCE) {

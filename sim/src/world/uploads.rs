@@ -33,10 +33,14 @@ impl World {
     /// Completes the upload of a sealed chunk. Returns its new file, unless a snapshot holds the old one.
     pub(super) fn complete_upload(&mut self, handle: ChunkHandle, file: FileId) -> Option<FileId> {
         let state = &self.masters.state;
-        let path =
-            state.explain_chunk(handle).ok().and_then(|report| report.path).expect("a part has a name");
+        let path = state
+            .contents()
+            .explain_chunk(handle)
+            .ok()
+            .and_then(|report| report.path)
+            .expect("a part has a name");
         let upload = path.split(|byte| *byte == b'/').nth(2).expect("it is in an upload").to_vec();
-        let attr = state.stat(&inode_path(file)).expect("the caller found it");
+        let attr = state.lookup().stat(&inode_path(file)).expect("the caller found it");
         let digest = Version::digest([Version { file, ctime_ns: attr.ctime_ns, length: attr.length }]);
         let reply =
             self.put_part(&format!("after-{file}"), Source::Parts { upload, digest, left_out: vec![] });

@@ -50,10 +50,12 @@ pub struct HolderProgress {
 /// elsewhere.
 fn all_copies(state: &Metadata) -> StoreSurvey {
     let mut survey = StoreSurvey::default();
-    for (id, store) in state.all_stores() {
+    for (id, store) in state.storage().all_stores() {
         survey.add_store(id, store.register.clone(), None);
     }
-    for config in (1..state.next_chunk().0).filter_map(|n| state.config(ChunkHandle(n)).ok()) {
+    for config in
+        (1..state.storage().next_chunk().0).filter_map(|n| state.storage().config(ChunkHandle(n)).ok())
+    {
         for member in config.members.clone() {
             survey.add_copy(member, ReportedChunk { config: config.clone(), removed: false, length: 0 });
         }
@@ -99,7 +101,7 @@ impl World {
         }
 
         self.election(ms);
-        let before: Vec<ClientId> = self.masters.borrow().state.delegation_holders().collect();
+        let before: Vec<ClientId> = self.masters.borrow().state.sharing().delegation_holders().collect();
         {
             let masters = &mut *self.masters.borrow_mut();
             if let Some(state) = masters.before_delegated.take() {
@@ -113,7 +115,7 @@ impl World {
             self.apply(Command::Register(register(n, Some(StoreId(n as u32 + 1)), 1)));
         }
         for holder in before {
-            let is_there = self.masters.borrow().state.is_delegation_holder(holder);
+            let is_there = self.masters.borrow().state.sharing().is_delegation_holder(holder);
             if !is_there && !self.with_progress(holder, |known| known.is_over) {
                 self.on_holder_ended(holder);
             }
@@ -165,7 +167,7 @@ impl World {
             if self.term() != Some(term) {
                 return unavailable("another leader");
             }
-            let conflict = self.masters.borrow().state.delegation_conflict(by, &request);
+            let conflict = self.masters.borrow().state.conflicts().delegation_conflict(by, &request);
             let Some(conflict) = conflict else { break };
             if !self.wait_for_return(term, conflict, until).await {
                 return unavailable("not returned yet");
@@ -184,7 +186,10 @@ impl World {
             let conflict = {
                 let state = &self.masters.borrow().state;
                 let by = Requester::Client(request.client);
-                state.mutation_conflict(by, &mutation).filter(|_| !state.is_answered(request))
+                state
+                    .conflicts()
+                    .mutation_conflict(by, &mutation)
+                    .filter(|_| !state.journal().is_answered(request))
             };
             if let Some(conflict) = conflict {
                 if !self.wait_for_return(term, conflict, until).await {
@@ -213,7 +218,9 @@ impl World {
             if let Mutation::Delegation(about) = &mutation {
                 let holder = about.holder();
                 let masters = &mut *self.masters.borrow_mut();
-                masters.leases.on_returned(holder, |at| masters.state.delegated_to(at) == Some(holder));
+                masters
+                    .leases
+                    .on_returned(holder, |at| masters.state.sharing().delegated_to(at) == Some(holder));
             }
             return reply;
         }
@@ -222,7 +229,7 @@ impl World {
     async fn poll_recalls(&self, term: u64, holder: ClientId) -> MasterReply {
         let heard = self.tasks.now();
         let until = self.tasks.now() + Span::from_ms(LOCK_WAIT_MS);
-        if !self.masters.borrow().state.is_delegation_holder(holder) {
+        if !self.masters.borrow().state.sharing().is_delegation_holder(holder) {
             return MasterReply::refused(Code::ClientEnded, holder);
         }
 
@@ -257,7 +264,7 @@ impl World {
             let now = self.tasks.now();
             let is_over = {
                 let masters = &mut *self.masters.borrow_mut();
-                if masters.state.delegated_to(conflict.directory) != Some(conflict.holder) {
+                if masters.state.sharing().delegated_to(conflict.directory) != Some(conflict.holder) {
                     return true;
                 }
                 if masters.leases.recall(conflict, now) {
@@ -314,10 +321,10 @@ impl World {
         let (was_answered, had) = {
             let state = &self.masters.borrow().state;
             let holder = match mutation {
-                Mutation::Delegation(about) => state.is_delegation_holder(about.holder()),
+                Mutation::Delegation(about) => state.sharing().is_delegation_holder(about.holder()),
                 _ => false,
             };
-            (state.is_answered(request), holder)
+            (state.journal().is_answered(request), holder)
         };
         if !was_answered {
             self.check_tree(request, mutation);
@@ -477,7 +484,7 @@ impl World {
             Mutation::Snapshot { path, .. } => Some(Route::of(path).expect("a valid path").from),
             _ => return,
         };
-        let has_conflict = self.masters.borrow().state.mutation_conflict(by, mutation).is_some();
+        let has_conflict = self.masters.borrow().state.conflicts().mutation_conflict(by, mutation).is_some();
         if let Some(root) = root.filter(|root| !has_conflict && model.directory(*root).is_some()) {
             self.compare_tree(&model, root);
         }
@@ -485,7 +492,7 @@ impl World {
 
     fn compare_tree(&self, model: &Model, directory: FileId) {
         let known = model.directory(directory).expect("the caller has seen it");
-        let listed = self.masters.borrow().state.list(&inode_path(directory), &[], 1000);
+        let listed = self.masters.borrow().state.lookup().list(&inode_path(directory), &[], 1000);
         let Ok(MasterReply::Entries { entries, .. }) = listed else { panic!("{directory}: {listed:?}") };
         let found: BTreeMap<Vec<u8>, FileId> =
             entries.iter().map(|entry| (entry.name.clone(), entry.attr.file)).collect();

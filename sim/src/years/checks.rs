@@ -22,7 +22,7 @@ struct Placement<'a> {
 
 impl<'a> Placement<'a> {
     fn of(cluster: &'a Cluster, handle: ChunkHandle) -> Placement<'a> {
-        let config = cluster.state.config(handle).expect("it exists");
+        let config = cluster.state.storage().config(handle).expect("it exists");
         Placement { cluster, handle, code: config.code(), stores: config.members }
     }
 
@@ -67,7 +67,7 @@ impl<'a> Placement<'a> {
     }
 
     fn is_drained(&self, id: StoreId) -> bool {
-        self.cluster.state.stores().is_drained(id)
+        self.cluster.state.storage().stores().is_drained(id)
     }
 
     /// Whether the chunk must move off this store, because of a drain or its label.
@@ -78,7 +78,8 @@ impl<'a> Placement<'a> {
     /// The lower bound on `fatal_rack_losses` after a move that a policy demands. A chunk that could survive
     /// the loss of one rack must still do so, if enough racks remain.
     fn fatal_rack_losses_min(&self) -> usize {
-        let is_used = |id: &StoreId| !self.must_leave(*id) && !self.cluster.state.is_declared_lost(*id);
+        let is_used =
+            |id: &StoreId| !self.must_leave(*id) && !self.cluster.state.storage().is_declared_lost(*id);
         let racks: BTreeSet<&str> =
             self.cluster.disks().map(|(id, _)| id).filter(is_used).map(|id| self.rack(id)).collect();
         self.fatal_rack_losses().min(racks.len()).min(2)
@@ -139,7 +140,7 @@ pub fn check_command(cluster: &Cluster, command: &Command) {
     let is_asked = before.code != after.code || from.is_some_and(|from| before.must_leave(from));
     let racks_min =
         if is_asked { before.fatal_rack_losses_min().min(asked) } else { before.fatal_rack_losses() };
-    let is_marked = cluster.state.moving_chunks().any(|(marked, _)| marked == *handle);
+    let is_marked = cluster.state.storage().moving_chunks().any(|(marked, _)| marked == *handle);
     assert!(
         after.fatal_server_losses() >= before.fatal_server_losses().min(asked),
         "{handle} would survive fewer lost servers"
@@ -171,8 +172,12 @@ pub fn check_settled(cluster: &mut Cluster, directories: &[String]) {
     let down = cluster.disks().filter(|(id, _)| !is_up(cluster, *id)).map(|(id, _)| (id, 0)).collect();
     let view =
         LeaderView { down_ms: down, repairs: cluster.pending_repairs.clone(), ..LeaderView::default() };
-    let codes: Vec<String> =
-        cluster.state.health().report(&view).problems.into_iter().map(|problem| problem.code).collect();
+    let codes: Vec<String> = HealthCheck::new(&cluster.state)
+        .report(&view)
+        .problems
+        .into_iter()
+        .map(|problem| problem.code)
+        .collect();
     let has = |wanted: &[&str]| codes.iter().any(|code| wanted.contains(&code.as_str()));
     match cluster.files().find(|handle| Placement::of(cluster, *handle).needs_repair_or_move()) {
         Some(handle) => {
@@ -183,7 +188,7 @@ pub fn check_settled(cluster: &mut Cluster, directories: &[String]) {
         None => assert!(!has(&["REPAIR_STALLED"]), "all chunks are well, and health reports {codes:?}"),
     }
     for directory in directories {
-        let handle = cluster.state.next_chunk();
+        let handle = cluster.state.storage().next_chunk();
         if cluster.add_file(directory, 0) {
             cluster.delete(handle)
         } else {
@@ -200,8 +205,8 @@ pub fn check_settled(cluster: &mut Cluster, directories: &[String]) {
 fn check_no_copy_left(cluster: &Cluster) {
     let server = |id: StoreId| cluster.disk(id).register.server_uuid;
     for (id, disk) in cluster.disks().filter(|(id, _)| is_up(cluster, *id)) {
-        for copy in disk.copies().filter(|copy| !cluster.state.uses_copy(id, *copy)) {
-            assert!(cluster.state.chunk(copy.chunk()).is_some(), "{id} keeps the deleted {copy}");
+        for copy in disk.copies().filter(|copy| !cluster.state.storage().uses_copy(id, *copy)) {
+            assert!(cluster.state.storage().chunk(copy.chunk()).is_some(), "{id} keeps the deleted {copy}");
             let chunk = Placement::of(cluster, copy.chunk());
             let is_apart = !copy.is_strip() && chunk.stores.iter().all(|other| server(*other) != server(id));
             let can_stand_in =
@@ -273,7 +278,8 @@ fn check_no_move_left(chunk: &Placement) {
 fn check_no_strips_left(chunk: &Placement) {
     let cluster = chunk.cluster;
     let file = chunk.cluster.file(chunk.handle);
-    let policy = erasure_report(&cluster.state, file.path.as_bytes()).expect("the file exists").policy;
+    let policy =
+        erasure_report(cluster.state.contents(), file.path.as_bytes()).expect("the file exists").policy;
     if chunk.code.is_some() && chunk.fatal_server_losses() > 0 && policy == Some(ErasurePolicy::Off) {
         let has_free_space =
             |id: StoreId| has_headroom(cluster, id, cluster.disk(id).used() + cluster.length(chunk.handle));

@@ -193,7 +193,7 @@ impl Cluster {
         let disk = self.disks.get_mut(&store).expect("it exists");
         disk.condition = condition;
         let register = Register { store: Some(store), used: disk.used, ..disk.register.clone() };
-        match self.state.stores().session_of(store) {
+        match self.state.storage().stores().session_of(store) {
             Some(session) => self.apply(Command::StoreDown { store, session }),
             None => self.apply(Command::Register(register)),
         };
@@ -230,7 +230,10 @@ impl Cluster {
     pub fn apply_policy_to_existing(&mut self, directory: &str) {
         let handles: Vec<_> =
             self.files().filter(|handle| self.file(*handle).directory == directory).collect();
-        let files = handles.iter().map(|handle| self.state.chunk(*handle).expect("it exists").file).collect();
+        let files = handles
+            .iter()
+            .map(|handle| self.state.storage().chunk(*handle).expect("it exists").file)
+            .collect();
         if self.mutate(Mutation::AdoptPolicy { files, first: 0 })
             == Reply::Client(MasterReply::Unfinished(vec![]))
         {
@@ -249,7 +252,7 @@ impl Cluster {
 
     /// Updates `File::attained` after a change of a chunk's stores or policy.
     fn count_replicas(&mut self, handle: ChunkHandle) {
-        let config = self.state.config(handle).expect("it exists");
+        let config = self.state.storage().config(handle).expect("it exists");
         let present = if config.code().is_none() { config.members.len() } else { 0 };
         self.files
             .entry(handle)
@@ -310,8 +313,8 @@ impl Cluster {
         if self.state.has(Feature::WishedReplicas) {
             let could_have_one = |(id, disk): &(StoreId, &Disk)| {
                 (disk.register.rack.starts_with(&file.label) || disk.label == file.label)
-                    && !self.state.is_declared_lost(*id)
-                    && !self.state.stores().is_drained(*id)
+                    && !self.state.storage().is_declared_lost(*id)
+                    && !self.state.storage().stores().is_drained(*id)
             };
             let servers = self.disks().filter(could_have_one).map(|(_, disk)| disk.register.server_uuid);
             file.attained = servers.collect::<BTreeSet<_>>().len();
@@ -330,12 +333,12 @@ impl Cluster {
     /// Purges trash as the leader does, for directories over their quota and for nearly full stores.
     pub fn reclaim(&mut self) {
         let claimed_ns = report_cutoff_ns(self.now.0, u64::MAX);
-        let for_stores = self.crowded.run_round(&self.state, claimed_ns).reclaim;
-        for reclaim in self.state.reclaim_for_quotas(claimed_ns).into_iter().chain(for_stores) {
+        let for_stores = self.crowded.run_round(self.state.contents(), claimed_ns).reclaim;
+        for reclaim in self.state.namespace().reclaim_for_quotas(claimed_ns).into_iter().chain(for_stores) {
             self.apply(Command::Reclaim(reclaim));
         }
         self.apply(Command::Expire { before: ExpiryCutoffs::default(), budget: 1000 });
-        self.files.retain(|handle, _| self.state.chunk(*handle).is_some());
+        self.files.retain(|handle, _| self.state.storage().chunk(*handle).is_some());
     }
 
     /// Deletes a file, and empties the trash.
@@ -344,16 +347,16 @@ impl Cluster {
         self.files.remove(&handle);
         let before = ExpiryCutoffs { trash_ns: u64::MAX, orphans_ns: u64::MAX, ..ExpiryCutoffs::default() };
         self.apply(Command::Expire { before, budget: 16 });
-        assert!(self.state.chunk(handle).is_none(), "{handle} outlives its file");
+        assert!(self.state.storage().chunk(handle).is_none(), "{handle} outlives its file");
     }
 
     /// The bytes that running repairs and erasure-coding jobs have yet to add to each disk.
     pub fn incoming_bytes(&self) -> BTreeMap<StoreId, u64> {
         let mut bytes = BTreeMap::<StoreId, u64>::new();
-        for (handle, repair) in self.state.repairs() {
+        for (handle, repair) in self.state.storage().repairs() {
             *bytes.entry(repair.target).or_default() += self.length(handle);
         }
-        for (handle, job) in self.state.jobs() {
+        for (handle, job) in self.state.storage().jobs() {
             let CodingJob::Building { plan, .. } = job else { continue };
             for (store, _) in plan.targets(*handle) {
                 *bytes.entry(store).or_default() += self.built_bytes(*handle, plan);
@@ -363,14 +366,14 @@ impl Cluster {
     }
 
     pub fn length(&self, handle: ChunkHandle) -> u64 {
-        self.state.chunk(handle).expect("it exists").length
+        self.state.storage().chunk(handle).expect("it exists").length
     }
 
     /// The bytes that a job writes to each target store.
     pub fn built_bytes(&self, handle: ChunkHandle, plan: &JobPlan) -> u64 {
         let code = match plan {
             JobPlan::Encode { code, .. } => Some(*code),
-            JobPlan::Rebuild { .. } => self.state.chunk(handle).and_then(|chunk| chunk.code()),
+            JobPlan::Rebuild { .. } => self.state.storage().chunk(handle).and_then(|chunk| chunk.code()),
             JobPlan::Decode { .. } => None,
         };
         code.map_or(self.length(handle), |code| code.strip_bytes(self.length(handle) as u32).into())
@@ -414,9 +417,9 @@ impl Cluster {
 
     fn is_busy(&self) -> bool {
         let is_building = |job: &CodingJob| matches!(job, CodingJob::Building { .. });
-        self.state.repairs().next().is_some()
-            || self.state.moving_chunks().next().is_some()
-            || self.state.jobs().values().any(is_building)
+        self.state.storage().repairs().next().is_some()
+            || self.state.storage().moving_chunks().next().is_some()
+            || self.state.storage().jobs().values().any(is_building)
     }
 
     fn tick(&mut self) {
@@ -426,7 +429,7 @@ impl Cluster {
             self.report_usage();
         }
         // Stores receive jobs in heartbeat replies, so no job ends in the round in which it begins.
-        let jobs = self.state.jobs().keys().copied().collect();
+        let jobs = self.state.storage().jobs().keys().copied().collect();
         self.leader_tick();
         self.end_copies();
         self.end_jobs(&jobs);
@@ -485,7 +488,7 @@ impl Cluster {
         let reply = self.apply(command);
         if is_unplanned {
             self.last_unplanned_repair =
-                self.state.repairs().map(|(_, repair)| repair.attempt).max().unwrap_or(0);
+                self.state.storage().repairs().map(|(_, repair)| repair.attempt).max().unwrap_or(0);
         }
         assert!(
             !matches!(reply, Reply::Store(StoreReply::Refused { .. })),
@@ -507,12 +510,12 @@ impl Cluster {
     }
 
     fn end_copies(&mut self) {
-        for (handle, repair) in self.state.repairs().collect::<Vec<_>>() {
+        for (handle, repair) in self.state.storage().repairs().collect::<Vec<_>>() {
             if self.rng.random_bool(COMPLETION_CHANCE) {
                 let epoch = repair.epoch;
                 let replica = repair.target;
                 let attempt = repair.attempt;
-                let primary = self.state.chunk(handle).expect("it exists").primary;
+                let primary = self.state.storage().chunk(handle).expect("it exists").primary;
                 let may_fail = self.has_failing_joins && attempt > self.last_unplanned_repair;
                 if may_fail && self.rng.random_bool(JOIN_FAILURE_CHANCE) {
                     self.add_trace(format!("the copy of {handle} on {replica} does not join"));
@@ -521,7 +524,7 @@ impl Cluster {
                 } else {
                     self.apply(Command::Join { handle, epoch, replica, attempt });
                 }
-                let stays = self.state.chunk(handle).is_some_and(|chunk| chunk.primary == primary);
+                let stays = self.state.storage().chunk(handle).is_some_and(|chunk| chunk.primary == primary);
                 assert!(stays, "nobody tells {replica} that it has joined {handle}");
                 self.store_copy(replica, handle, self.length(handle), epoch);
                 if attempt > self.last_unplanned_repair {
@@ -533,8 +536,8 @@ impl Cluster {
     }
 
     fn end_jobs(&mut self, known: &BTreeSet<ChunkHandle>) {
-        for (handle, job) in self.state.jobs().clone() {
-            let chunk = self.state.chunk(handle).expect("it exists").clone();
+        for (handle, job) in self.state.storage().jobs().clone() {
+            let chunk = self.state.storage().chunk(handle).expect("it exists").clone();
             let report = |store, report| Command::Recoded { handle, epoch: chunk.epoch, store, report };
             match job {
                 _ if !known.contains(&handle) || !self.rng.random_bool(COMPLETION_CHANCE) => {}
@@ -558,8 +561,8 @@ impl Cluster {
 
     fn delete_copies(&mut self) {
         for store in self.disks.keys().copied().collect::<Vec<_>>() {
-            let Some(session) = self.state.stores().session_of(store) else { continue };
-            let (removals, _) = self.state.removals_for(store, usize::MAX);
+            let Some(session) = self.state.storage().stores().session_of(store) else { continue };
+            let (removals, _) = self.state.storage().removals_for(store, usize::MAX);
             let disk = self.disks.get_mut(&store).expect("it exists");
             for removal in removals.iter().filter(|removal| removal.discard) {
                 if let Some((bytes, _)) =

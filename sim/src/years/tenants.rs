@@ -45,7 +45,11 @@ pub fn run(cluster: &mut Cluster, rng: &mut StdRng) {
         cluster.run_for(Span::from_ms(ORPHAN_UNEXTENDED_FULL_MS + 1));
         cluster.reclaim();
         cluster.run_for(USAGE_REPORT_DELAY);
-        assert!(cluster.state.chunk(kept).is_some(), "others have pushed out the trash of {}", tenants[0]);
+        assert!(
+            cluster.state.storage().chunk(kept).is_some(),
+            "others have pushed out the trash of {}",
+            tenants[0]
+        );
         check_accounts(cluster);
     }
     cluster.state.check();
@@ -57,7 +61,7 @@ fn fill_quota(cluster: &mut Cluster, rng: &mut StdRng, tenant: &str, quota: u64)
     let mut bytes = 0;
     while bytes + FILE_BYTES_MAX < quota {
         let length = rng.random_range(FILE_BYTES_MAX / 4..=FILE_BYTES_MAX);
-        files.push(cluster.state.next_chunk());
+        files.push(cluster.state.storage().next_chunk());
         assert!(cluster.add_file(tenant, length), "{tenant} is refused with {bytes} of {quota} bytes");
         bytes += length;
     }
@@ -65,7 +69,7 @@ fn fill_quota(cluster: &mut Cluster, rng: &mut StdRng, tenant: &str, quota: u64)
 }
 
 fn check_accounts(cluster: &Cluster) {
-    let page = cluster.state.accounts(None, FileId(0), u32::MAX, cluster.state.clock_ns());
+    let page = cluster.state.trees().accounts(None, FileId(0), u32::MAX, cluster.state.clock_ns());
     let all = page.cluster.expect("the first page has them");
     let of_quotas: u64 = page.quotas.iter().map(|quota| quota.accounts.files + quota.accounts.trash).sum();
     let chunks: u64 = cluster.files().map(|handle| cluster.length(handle)).sum();

@@ -73,7 +73,7 @@ fn lifecycle_action(state: &Metadata, set: &SetLifecycle) -> AuditedAction {
     let value = (count > 0).then(|| format!("{count} {}", if count == 1 { "rule" } else { "rules" }));
     let mut action = setting_action("LIFECYCLE", "lifecycle", &set.bucket.path, value);
     if let Some(key) = set.bucket.s3_key {
-        action.complement += &format!(" for the S3 key {}", state.access.name_of(Principal::Client(key)));
+        action.complement += &format!(" for the S3 key {}", state.access().name_of(Principal::Client(key)));
     }
     action
 }
@@ -95,7 +95,7 @@ impl AuditedAction {
     pub fn of(state: &Metadata, request: &MasterRequest) -> Option<AuditedAction> {
         let described = describe(request);
         let is_member = matches!(request, MasterRequest::Access(AccessRequest::Join { applicant, .. })
-            if state.access.member_with_key(&applicant.key).is_some());
+            if state.access().member_with_key(&applicant.key).is_some());
         if !described.is_event || is_member {
             return None;
         }
@@ -103,7 +103,12 @@ impl AuditedAction {
         let action = match request {
             MasterRequest::Mutate { mutation: Mutation::ManageSnapshots { path, change }, .. } => {
                 // Clients name the directory by its id, which means little to a reader.
-                let named = state.tree.directory_at(path).ok().and_then(|id| state.tree.path_of(id));
+                let named = state
+                    .namespace()
+                    .tree()
+                    .directory_at(path)
+                    .ok()
+                    .and_then(|id| state.namespace().tree().path_of(id));
                 snapshots_action(named.as_ref().unwrap_or(path), change)
             }
             MasterRequest::Mutate { mutation, .. }
@@ -306,7 +311,7 @@ fn access_action(state: &Metadata, request: &AccessRequest) -> Option<AuditedAct
             )
         }
         AccessRequest::Remove { who } => {
-            let name = state.access.name_of(*who);
+            let name = state.access().name_of(*who);
             let number = if name == who.to_string() { String::new() } else { format!(" ({who})") };
             action("MEMBER_REMOVED", &name, END, format!("the access of {name}{number}"))
         }
@@ -332,7 +337,7 @@ fn root_phrase(state: &Metadata, root: FileId) -> String {
     if root == ROOT {
         return String::new();
     }
-    let path = paths_of_directories(state, vec![root]).pop();
+    let path = paths_of_directories(state.trees(), vec![root]).pop();
     format!(" in {}", path.map_or_else(|| format!("@{root}"), |(_, path)| path_text(&path)))
 }
 

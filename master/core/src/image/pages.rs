@@ -4,10 +4,10 @@
 //! An encoded page is an ordinary `Part`. So the pages of a state, followed by its other parts, can also be
 //! sent to another master and read by `Metadata::decode`.
 
-use super::Part;
-use crate::Metadata;
-use crate::chunks::record::Chunk;
-use crate::chunks::table::{ChunkTables, Coding};
+use crate::state::parts::{DirectoryAndName, Part};
+use crate::state::storage::chunks::record::Chunk;
+use crate::state::storage::chunks::table::{ChunkTables, Coding};
+use crate::tree::Tree;
 use crate::tree::inode::{Inode, RareAttrs};
 use crate::tree::names::{Dentry, NameRun};
 use crate::tree::packed::PackedBlock;
@@ -90,7 +90,7 @@ impl Page {
     }
 
     /// Adds the page to its table. Returns `false` if it does not lie behind the pages that are there.
-    fn append_to(self, tree: &mut PagedTables, chunks: &mut ChunkTables) -> bool {
+    pub(super) fn append_to(self, tree: &mut PagedTables, chunks: &mut ChunkTables) -> bool {
         match self.0 {
             Rows::Inodes(block) => tree.inodes.push_block(block),
             Rows::Names(run) => tree.dentries.push_run(run),
@@ -113,42 +113,18 @@ fn decode_names(bytes: &[u8]) -> Option<NameRun> {
     NameRun::of(dentries).filter(|_| len == bytes.len())
 }
 
-pub(super) fn dentry_row(dentry: Dentry) -> (super::DirectoryAndName, common::FileId) {
+pub(super) fn dentry_row(dentry: Dentry) -> (DirectoryAndName, common::FileId) {
     ((dentry.directory, dentry.name.to_vec()), dentry.child)
 }
 
-impl Metadata {
-    /// The pages of the live tree and of the chunks, each table in the order of its keys. `encode_unpaged` has
-    /// the rest of the state.
-    pub fn pages(&self) -> impl Iterator<Item = Page> {
-        let tree = &self.tree;
-        let chunks = self.chunks.tables();
-        let rows = (tree.inodes().blocks().cloned().map(Rows::Inodes))
-            .chain(tree.dentries().runs().cloned().map(Rows::Names))
-            .chain(tree.totals().blocks().cloned().map(Rows::Totals))
-            .chain(tree.extras().blocks().cloned().map(Rows::Extras))
-            .chain(tree.tags().blocks().cloned().map(Rows::Tags))
-            .chain(tree.data_times().blocks().cloned().map(Rows::DataTimes))
-            .chain(chunks.chunks.blocks().cloned().map(Rows::Chunks))
-            .chain(chunks.codings.blocks().cloned().map(Rows::Codings));
-        rows.map(Page)
-    }
-
-    /// Builds a state from the results of `pages` and of `encode_unpaged`, each in its order.
-    pub fn load(
-        pages: impl Iterator<Item = Page>,
-        mut unpaged: impl Iterator<Item = impl AsRef<[u8]>>,
-    ) -> Result<Metadata, Code> {
-        let mut tree = PagedTables::default();
-        let mut chunks = ChunkTables::new();
-        for page in pages {
-            if !page.append_to(&mut tree, &mut chunks) {
-                return Err(Code::BadBody);
-            }
-        }
-        let mut fragments = super::Fragments::default();
-        let mut parts = unpaged.by_ref().filter_map(|part| fragments.decode(part.as_ref()).transpose());
-        let state = Metadata::from_parts(tree, chunks, &mut parts)?;
-        if fragments.is_empty() { Ok(state) } else { Err(Code::BadBody) }
-    }
+pub(super) fn pages_of(tree: &Tree, chunks: &ChunkTables) -> impl Iterator<Item = Page> {
+    let rows = (tree.inodes().blocks().cloned().map(Rows::Inodes))
+        .chain(tree.dentries().runs().cloned().map(Rows::Names))
+        .chain(tree.totals().blocks().cloned().map(Rows::Totals))
+        .chain(tree.extras().blocks().cloned().map(Rows::Extras))
+        .chain(tree.tags().blocks().cloned().map(Rows::Tags))
+        .chain(tree.data_times().blocks().cloned().map(Rows::DataTimes))
+        .chain(chunks.chunks.blocks().cloned().map(Rows::Chunks))
+        .chain(chunks.codings.blocks().cloned().map(Rows::Codings));
+    rows.map(Page)
 }

@@ -1,8 +1,8 @@
 //! States with the largest rows. They are built directly, since the requests for them would take hours.
 
-use super::*;
+use super::{backup, *};
 use crate::ROOT;
-use crate::image::backup::{self, BackupHeader};
+use crate::image::backup::BackupHeader;
 use common::limits::{
     CHUNK_BYTES_MAX, CLAIM_RANGES_MAX, LINKS_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_BYTES_MAX,
 };
@@ -25,7 +25,8 @@ fn encoded(state: &Metadata) -> Vec<Vec<u8>> {
 
 /// A file with this many chunks and holes, in turn.
 fn file(state: &mut Metadata, parts: u64) -> Inode {
-    let mut inode = Inode::file(0o644, 0, state.file_policies.intern(Policy::default()));
+    let mut inode =
+        Inode::file(0o644, 0, state.namespace_mut().file_policies_mut().intern(Policy::default()));
     for n in 0..parts {
         inode.push(
             if n % 2 == 0 { ChunkHandle(u64::MAX - 1 - n) } else { ChunkHandle::HOLE },
@@ -36,8 +37,8 @@ fn file(state: &mut Metadata, parts: u64) -> Inode {
 }
 
 fn add(state: &mut Metadata, parent: FileId, name: &[u8], inode: Inode) -> FileId {
-    let id = state.new_inode(inode);
-    state.tree.link(parent, name.to_vec(), id, 0);
+    let id = state.namespace_mut().new_inode(inode);
+    state.namespace_mut().tree_mut().link(parent, name.to_vec(), id, 0);
     id
 }
 
@@ -59,13 +60,16 @@ fn add_largest_rows(state: &mut Metadata) {
     let mut locks = LockTables::default();
     for n in 0..ROWS {
         let id = add(state, ROOT, format!("{n:0NAME_BYTES_MAX$}").as_bytes(), large.clone());
-        state.tree.restore_extra(id, Some(extra.clone()));
-        state.trash.put((n + 1, id), TrashRecord { path: vec![b'x'; PATH_BYTES_MAX], deleted_ns: 0 });
+        state.namespace_mut().tree_mut().restore_extra(id, Some(extra.clone()));
+        state
+            .namespace_mut()
+            .trash_mut()
+            .put((n + 1, id), TrashRecord { path: vec![b'x'; PATH_BYTES_MAX], deleted_ns: 0 });
         locks.holders.insert(ClientId(n.into()), Holder { name: "m".repeat(NAME_BYTES_MAX), claim_count: 1 });
         let claim = Claim { ranges: ranges.clone(), is_widened: false };
         locks.claims.insert((Lockable { file: id, flock: false }, ClientId(n.into())), claim);
     }
-    state.locks = Locks::restore(locks);
+    *state.sharing_mut().locks_mut() = Locks::restore(locks);
 }
 
 /// Adds an upload whose parts have the greatest length that S3 allows, 5 GiB.
@@ -83,10 +87,15 @@ fn assert_same(read: &Metadata, state: &Metadata) {
     let same = |a: &Tree, b: &Tree| {
         a.inodes().iter().eq(b.inodes().iter()) && a.extras().iter().eq(b.extras().iter())
     };
-    assert!(same(&read.tree, &state.tree) && read.trash.entries() == state.trash.entries());
-    assert!(read.locks.tables().claims == state.locks.tables().claims);
-    assert!(read.snapshots.keys().eq(state.snapshots.keys()));
-    assert!(state.snapshots.iter().all(|(n, snapshot)| same(&read.snapshots[n].tree, &snapshot.tree)));
+    assert!(
+        same(&read.tree, state.namespace().tree())
+            && read.trash.entries() == state.namespace().trash().entries()
+    );
+    assert!(read.locks.tables().claims == state.sharing().locks().tables().claims);
+    assert!(read.snapshots.keys().eq(state.history().snapshots().keys()));
+    assert!(
+        state.history().snapshots().iter().all(|(n, snapshot)| same(&read.snapshots[n].tree, &snapshot.tree))
+    );
 }
 
 #[test]
@@ -96,12 +105,12 @@ fn the_largest_rows_of_each_kind_are_decoded_side_by_side() {
     add_largest_rows(&mut state);
     add_upload(&mut state);
     for n in 0..ROWS {
-        state.take_snapshot(b"/", format!("{n:0NAME_BYTES_MAX$}").as_bytes(), 0).unwrap();
+        state.snapshot_ops().take_snapshot(b"/", format!("{n:0NAME_BYTES_MAX$}").as_bytes(), 0).unwrap();
     }
     // The snapshots are encoded as differences. The files' rows and attributes are there now.
     for id in (ROOT.0 + 1..=ROOT.0 + ROWS).map(FileId) {
-        state.tree.change(id, |inode| inode.mtime_ns += 1);
-        state.tree.restore_extra(id, None);
+        state.namespace_mut().tree_mut().change(id, |inode| inode.mtime_ns += 1);
+        state.namespace_mut().tree_mut().restore_extra(id, None);
     }
     let parts = encoded(&state);
     let longest = parts.iter().map(Vec::len).max().unwrap();
@@ -136,7 +145,7 @@ fn a_long_part_of_an_earlier_build_is_read_from_a_backup_and_sent_in_fragments()
     let mut rows = vec![];
     let mut parts = encoded(&state);
     for inode in std::iter::repeat_n(link, ROWS as usize - 1).chain([large]) {
-        rows.push((state.new_inode(inode.clone()), inode));
+        rows.push((state.namespace_mut().new_inode(inode.clone()), inode));
     }
     let long = to_vec(&Part::Inodes(rows));
     assert!(long.len() > 64 << 20);

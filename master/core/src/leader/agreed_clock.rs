@@ -151,9 +151,9 @@ fn are_close(one_ns: i64, other_ns: i64) -> bool {
 /// The scheduled snapshots that the leader takes now. Its predecessor may have been seconds ahead, and have
 /// begun the next hour. A return to the last one would take two snapshots too many, and delete two old ones.
 pub fn snapshots_to_take(state: &Metadata, confirmed_ns: i64) -> Vec<(FileId, Interval)> {
-    let soon = state.due_snapshots(confirmed_ns.saturating_add(2 * CLOCK_SKEW_NS_MAX));
+    let soon = state.trees().due_snapshots(confirmed_ns.saturating_add(2 * CLOCK_SKEW_NS_MAX));
     let soon = BTreeSet::from_iter(soon.into_iter().map(|(directory, of)| (directory, of as usize)));
-    let mut due = state.due_snapshots(confirmed_ns);
+    let mut due = state.trees().due_snapshots(confirmed_ns);
     due.retain(|(directory, of)| soon.contains(&(*directory, *of as usize)));
     due
 }

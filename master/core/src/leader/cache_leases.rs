@@ -7,6 +7,8 @@
 //! between.
 
 mod changes;
+#[cfg(test)]
+mod tests;
 
 use super::hot_directories::HotDirectories;
 use crate::{CacheEffect, CacheableLookup, Metadata};
@@ -187,8 +189,8 @@ impl CacheLeases {
         };
         self.extend(now, acked, number);
         let known_ns = if Mutant::KeptUnchecked.on() { state.clock_ns() } else { request.known_ns };
-        let may_see = |inode: &FileId| root.is_none_or(|root| state.is_within(root, *inode));
-        let mut forget = state.inodes_changed_since(known_ns);
+        let may_see = |inode: &FileId| root.is_none_or(|root| state.trees().is_within(root, *inode));
+        let mut forget = state.sharing().inodes_changed_since(state.step(), known_ns);
         forget.iter_mut().for_each(|forget| forget.retain(may_see));
         for directory in request.directories.iter().take(CACHE_DIRECTORIES_MAX) {
             let id = self.leases[&number].id;
@@ -198,8 +200,8 @@ impl CacheLeases {
             let may = !is_changing
                 && may_see(directory)
                 && !self.hot_dirs.is_hot(*directory, now)
-                && state.delegated_to(*directory).is_none()
-                && state.tree.is_live(*directory)
+                && state.sharing().delegated_to(*directory).is_none()
+                && state.namespace().tree().is_live(*directory)
                 && self.register(now, number, *directory, false);
             if !may && let Some(forget) = &mut forget {
                 forget.push(*directory);
@@ -436,7 +438,7 @@ impl CacheLeases {
         let Some((id, number)) = lease.and_then(|id| Some((id, self.valid_lease_number(now, id)?))) else {
             return MayCache::default();
         };
-        let is_delegated = |directory: FileId| state.delegated_to(directory).is_some();
+        let is_delegated = |directory: FileId| state.sharing().delegated_to(directory).is_some();
         let mut may = MayCache::default();
         if let Some((directory, name)) = &found.name {
             let is_hot = self.hot_dirs.is_hot(*directory, now);
@@ -486,8 +488,8 @@ impl CacheLeases {
         };
         let may = !self.is_changing(id, directory, |_| true)
             && !self.hot_dirs.is_hot(directory, now)
-            && state.delegated_to(directory).is_none()
-            && state.tree.is_live(directory)
+            && state.sharing().delegated_to(directory).is_none()
+            && state.namespace().tree().is_live(directory)
             && self.register(now, number, directory, false);
         MayCache { name: may, attr: may.then_some(directory), is_hot: false }
     }
@@ -496,6 +498,3 @@ impl CacheLeases {
 fn no_lease(pause: Span) -> CacheReply {
     CacheReply::NoLease { pause_ms: pause.ms_up() }
 }
-
-#[cfg(test)]
-mod tests;

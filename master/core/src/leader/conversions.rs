@@ -6,11 +6,11 @@
 //! then `next` until there is nothing more to do.
 
 use super::StoreObservations;
-use crate::chunks::table::Coding;
 use crate::planner::forms::StoreShortage;
 use crate::planner::{KnownStores, Planner, StoreView, Traffic};
-use crate::stores::fullness::FillLimit;
-use crate::strips::policy;
+use crate::state::namespace::policies::erasure::saves_space;
+use crate::state::storage::chunks::table::Coding;
+use crate::state::storage::stores::fullness::FillLimit;
 use crate::{Chunk, ChunkStores, CodingJob, Command, JobPlan, Metadata};
 use common::erasure::CODED_BYTES_MIN;
 use common::limits::REPAIR_ATTEMPT_MS;
@@ -187,7 +187,7 @@ impl Conversions {
         self.stores_without_trim = observed.stores_without_trim;
         self.round_chunks_left = ROUND_CHUNKS_MAX;
         self.traffic.observe(now, state);
-        for handle in state.jobs.keys() {
+        for handle in state.storage().jobs().keys() {
             self.last_jobs.entry(*handle).or_default().seen_at = now;
         }
         observed.failed_jobs.into_iter().for_each(|(handle, why)| self.on_failure(now, handle, why));
@@ -202,19 +202,22 @@ impl Conversions {
 
     /// Commands that end the jobs that have taken too long, or one of whose stores is down.
     pub fn end_late_jobs(&mut self, now: Time, state: &Metadata) -> Vec<Command> {
+        let storage = state.storage();
         let mut before = std::mem::take(&mut self.job_starts);
         let mut commands = vec![];
-        for (&handle, job) in state.jobs.iter() {
+        for (&handle, job) in storage.jobs().iter() {
             let CodingJob::Building { epoch, plan, .. } = job else { continue };
             let began = before.remove(&(handle, *epoch)).unwrap_or(now);
             self.job_starts.insert((handle, *epoch), began);
-            let chunk = &state.chunks[&handle];
+            let chunk = &storage.chunks()[&handle];
             let mut needed = plan
                 .targets(handle)
                 .into_iter()
                 .map(|(store, _)| store)
-                .chain(state.chunks.holders(chunk).replicas().iter().copied());
-            if now.since(began) > self.limits.job_timeout || needed.any(|store| !state.stores.is_up(store)) {
+                .chain(storage.chunks().holders(chunk).replicas().iter().copied());
+            if now.since(began) > self.limits.job_timeout
+                || needed.any(|store| !storage.stores().is_up(store))
+            {
                 let report = JobReport::GaveUp(JobFailure::Late);
                 self.on_failure(now, handle, JobFailure::Late);
                 commands.push(Command::Recoded { handle, epoch: *epoch, store: chunk.primary, report });
@@ -225,20 +228,21 @@ impl Conversions {
 
     /// Examines the next chunks, if that is due. `wall_ns` is the time by which files get their change times.
     pub fn search(&mut self, now: Time, wall_ns: i64, state: &Metadata) {
+        let storage = state.storage();
         self.stores.now_wall_ns = wall_ns;
         if self.searched_at.is_some_and(|last| now.since(last) < self.limits.search_every) {
             return;
         }
-        let limit = if state.erasure_policies.is_empty() { 0 } else { SEARCHED_CHUNKS_MAX };
+        let limit = if state.namespace().erasure_policies().is_empty() { 0 } else { SEARCHED_CHUNKS_MAX };
         let is_at_risk = |(holders, _): (ChunkStores, u64)| {
-            holders.full_redundancy() > 1 && holders.redundancy(|id| state.stores.is_up(id)) == 1
+            holders.full_redundancy() > 1 && holders.redundancy(|id| storage.stores().is_up(id)) == 1
         };
-        self.is_paused = limit > 0 && state.chunks.sets().any(is_at_risk);
+        self.is_paused = limit > 0 && storage.chunks().sets().any(is_at_risk);
         let mut policies = PolicyCache::new();
         let mut lacks = BTreeMap::new();
         let mut examined = 0;
         let mut stores = None;
-        for (handle, chunk) in state.chunks.after(self.last_searched).take(limit) {
+        for (handle, chunk) in storage.chunks().after(self.last_searched).take(limit) {
             self.last_searched = handle;
             examined += 1;
             let Some(goal) = self.wanted_code(now, wall_ns, state, handle, chunk, &mut policies) else {
@@ -250,7 +254,7 @@ impl Conversions {
                 // Chunks of similar length share one cached placement result.
                 let kind = (
                     code,
-                    state.wanted_label(handle, chunk, wall_ns),
+                    state.contents().wanted_label(handle, chunk, wall_ns),
                     chunk.replication,
                     chunk.length.next_power_of_two(),
                 );
@@ -297,10 +301,11 @@ impl Conversions {
         chunk: &Chunk,
         policies: &mut PolicyCache,
     ) -> Option<Result<Option<ErasureCode>, WaitReason>> {
+        let storage = state.storage();
         if chunk.code().is_none() && chunk.length < self.limits.chunk_bytes_min {
             return None;
         }
-        let holders = state.chunks.holders(chunk);
+        let holders = storage.chunks().holders(chunk);
         let (policy, changed_ns) = erasure_and_data_time(state, handle, chunk, policies)?;
         let recent = |pause| {
             self.last_jobs.get(&handle).filter(|last_job| last_job.is_backing_off(now, pause, changed_ns))
@@ -311,7 +316,9 @@ impl Conversions {
                 if policy == ErasurePolicy::Off || self.is_truncated(state, handle, chunk) =>
             {
                 return Some(match recent(self.limits.backoff_min).and_then(|last_job| last_job.failure) {
-                    _ if holders.redundancy(|id| state.stores.is_up(id)) == 0 => Err(WaitReason::RepairFirst),
+                    _ if holders.redundancy(|id| storage.stores().is_up(id)) == 0 => {
+                        Err(WaitReason::RepairFirst)
+                    }
                     Some(why) => Err(WaitReason::Backoff(Some(why))),
                     None => Ok(None),
                 });
@@ -320,15 +327,15 @@ impl Conversions {
         };
         let pause = Span::from_ms(after_ms.min(BACKOFF_MAX.ms_up())).max(self.limits.backoff_min);
         let is_healthy =
-            holders.stores().iter().all(|id| state.stores.is_up(*id)) && !state.needs_repair(handle);
+            holders.stores().iter().all(|id| storage.stores().is_up(*id)) && !storage.needs_repair(handle);
         // Replicas that code different lengths of a truncated chunk would seem to differ.
         let trims = |id: &StoreId| !self.stores_without_trim.contains(id);
         let can_code =
             |id: &StoreId| self.stores.strip_capable.contains(id) && trims(id) == trims(&chunk.primary);
         Some(match recent(pause) {
-            _ if !policy::saves_space(code, holders.full_redundancy()) => Err(WaitReason::FewReplicas(code)),
+            _ if !saves_space(code, holders.full_redundancy()) => Err(WaitReason::FewReplicas(code)),
             _ if holders.full_redundancy() > code.parity() + 1 => Err(WaitReason::ManyReplicas(code)),
-            _ if matches!(state.jobs.get(&handle), Some(CodingJob::Building { .. })) => {
+            _ if matches!(storage.jobs().get(&handle), Some(CodingJob::Building { .. })) => {
                 Err(WaitReason::Queued)
             }
             _ if i128::from(wall_ns) - i128::from(changed_ns) < i128::from(after_ms) * 1_000_000 => {
@@ -344,7 +351,7 @@ impl Conversions {
     /// Whether truncation has removed so much of a coded chunk that it should be coded again. The parity
     /// depends on the removed bytes, so the chunk is first converted to replicas, which discard them.
     fn is_truncated(&self, state: &Metadata, handle: ChunkHandle, chunk: &Chunk) -> bool {
-        state.chunks.coding(handle).is_some_and(|Coding { length, .. }| {
+        state.storage().chunks().coding(handle).is_some_and(|Coding { length, .. }| {
             let removed = u64::from(length).saturating_sub(chunk.length);
             removed >= self.limits.chunk_bytes_min.max(u64::from(length) / RECODE_TRUNCATION_DIVISOR)
                 && self.stores_without_trim.is_empty()
@@ -353,13 +360,15 @@ impl Conversions {
 
     /// The next job to begin.
     pub fn next_job(&mut self, now: Time, wall_ns: i64, state: &Metadata) -> Option<Command> {
+        let storage = state.storage();
         self.stores.now_wall_ns = wall_ns;
         // The caller may just have begun a job, which can end before the next round.
         if self.round_chunks_left < ROUND_CHUNKS_MAX {
             self.traffic.observe(now, state);
         }
         // A job that waits for a takeover uses no disk, and never ends if its replicas are lost.
-        let building = state.jobs.values().filter(|job| matches!(job, CodingJob::Building { .. })).count();
+        let building =
+            storage.jobs().values().filter(|job| matches!(job, CodingJob::Building { .. })).count();
         let mut view = None;
         while self.round_chunks_left > 0 && building < JOBS_LIMIT_MIN.max(self.stores.strip_capable.len() / 2)
         {
@@ -367,7 +376,7 @@ impl Conversions {
             self.queue.remove(&handle);
             self.last_dequeued = handle;
             self.round_chunks_left -= 1;
-            let Some(chunk) = state.chunk(handle).filter(|_| !state.jobs.contains_key(&handle)) else {
+            let Some(chunk) = storage.chunk(handle).filter(|_| !storage.jobs().contains_key(&handle)) else {
                 continue;
             };
             let Some(Ok(code)) =
@@ -378,7 +387,7 @@ impl Conversions {
             let view = view.get_or_insert_with(|| self.store_view(state));
             let Ok(stores) = stores_for(Planner::new(state, view), handle, code) else { continue };
             let witness =
-                state.chunks.holders(chunk).replicas().iter().copied().find(|id| *id != chunk.primary);
+                storage.chunks().holders(chunk).replicas().iter().copied().find(|id| *id != chunk.primary);
             let plan = match code {
                 Some(code) => witness.map(|witness| JobPlan::Encode { code, witness, stores }),
                 None => Some(JobPlan::Decode { stores, is_urgent: false }),
@@ -433,11 +442,14 @@ fn erasure_and_data_time(
     chunk: &Chunk,
     policies: &mut PolicyCache,
 ) -> Option<(ErasurePolicy, i64)> {
-    let tree = state.tree_of_chunk(handle, chunk)?;
+    let tree = state.contents().tree_of_chunk(handle, chunk)?;
     let changed_ns = tree.data_time_ns(chunk.file)?;
-    let asked = || state.asked_of(tree, chunk.file)?.erasure();
+    let asked = || state.namespace().asked_of(tree, chunk.file)?.erasure();
     // Only the live tree is cached, since a directory can have another place in each snapshot.
-    let policy =
-        state.tree.home(chunk.file).map_or_else(asked, |home| *policies.entry(home).or_insert_with(asked));
+    let policy = state
+        .namespace()
+        .tree()
+        .home(chunk.file)
+        .map_or_else(asked, |home| *policies.entry(home).or_insert_with(asked));
     Some((policy?, changed_ns))
 }

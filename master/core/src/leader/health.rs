@@ -16,17 +16,17 @@ mod snapshots;
 mod unreachable;
 
 use super::ClockDoubt;
-use crate::chunks::attempts::RepairAttempts;
-use crate::chunks::index::ReplicaSetKey;
-use crate::chunks::table::Chunks;
 use crate::planner::{BlockReason, PendingRepair};
+use crate::state::storage::chunks::attempts::RepairAttempts;
+use crate::state::storage::chunks::index::ReplicaSetKey;
+use crate::state::storage::chunks::table::Chunks;
 use crate::tree::Tree;
-use crate::{Access, ChunkStores, Metadata, ROOT, Stores};
+use crate::{Access, ChunkStores, Metadata, Stores};
 use common::frozen_text::FrozenText;
 use common::limits::{MIN_REPLICAS, REPLICATION_DEFAULT};
 use common::problem::{ProblemCode, Subject};
 use common::wire::chunk_master::condition::OutageCause;
-use common::wire::client_master::{Policy, RepairItem, ReplicaCount, Space};
+use common::wire::client_master::{Policy, RepairItem, Space};
 use common::wire::health::{HealthReport, PROBLEM_ITEMS_MAX, Severity};
 use common::wire::space::ColdPolicy;
 use common::{ChunkHandle, FileId, Principal, ServerId, StoreId};
@@ -218,19 +218,20 @@ pub struct HealthCheck<'a> {
     state: &'a Metadata,
 }
 
-impl Metadata {
-    pub fn health(&self) -> HealthCheck<'_> {
-        let Metadata { stores, chunks, repairs, tree, access, cold_policies, .. } = self;
-        HealthCheck { stores, chunks, repairs, tree, access, cold_policies, state: self }
+impl<'a> HealthCheck<'a> {
+    pub fn new(state: &'a Metadata) -> Self {
+        let storage = state.storage();
+        HealthCheck {
+            stores: storage.stores(),
+            chunks: storage.chunks(),
+            repairs: storage.attempts(),
+            tree: state.namespace().tree(),
+            access: state.access(),
+            cold_policies: state.namespace().cold_policies(),
+            state,
+        }
     }
 
-    /// How many chunks have how many live replicas, fewest first. Surplus replicas do not count.
-    pub fn replica_counts(&self, is_live: impl Fn(StoreId) -> bool) -> Vec<ReplicaCount> {
-        self.chunks.replica_counts(is_live)
-    }
-}
-
-impl HealthCheck<'_> {
     /// Chunks whose stores are all declared lost, and their data with them.
     pub fn lost_chunks(&self) -> u64 {
         let lost = |holders: &ChunkStores| holders.redundancy(|m| !self.stores.is_declared_lost(m)) == 0;
@@ -290,17 +291,10 @@ impl HealthCheck<'_> {
         problem_of(ProblemCode::MastersOutdated, Severity::Critical, stores, remedy)
     }
 
-    /// The policy of the root directory, and the number of replicas that it wants.
-    fn root_policy(&self) -> (Policy, u64) {
-        let policy = self.tree.policy_of(ROOT);
-        let wanted = policy.replication.unwrap_or(REPLICATION_DEFAULT);
-        (policy, wanted.into())
-    }
-
     /// The space for fully replicated files, and whether the cluster is too full even for a chunk with the
     /// minimum of replicas.
     fn space_for_files(&self) -> (Space, bool) {
-        let (policy, wanted) = self.root_policy();
+        let (policy, wanted) = self.state.contents().root_policy();
         let least = wanted.min(MIN_REPLICAS as u64);
         let space = self.stores.space_for(self.stores.replicas_for(&policy), &policy);
         (space, self.stores.space_for(least, &policy).free == 0)
@@ -308,7 +302,7 @@ impl HealthCheck<'_> {
 
     /// The shortage of servers, if there are too few for any new chunk.
     fn too_few_servers(&self) -> Option<ServerShortage> {
-        let (policy, wanted) = self.root_policy();
+        let (policy, wanted) = self.state.contents().root_policy();
         let needed = wanted.min(MIN_REPLICAS as u64);
         let usable = self.stores.servers_for(&policy);
         (usable < needed).then(|| ServerShortage { needed, usable, label: policy.label.unwrap_or_default() })
@@ -327,7 +321,7 @@ impl HealthCheck<'_> {
     fn labels_low_on_space(&self) -> impl Iterator<Item = (Policy, Space)> {
         let labelled =
             self.tree.policies().iter().filter(|(at, own)| own.label.is_some() && self.tree.is_live(**at));
-        let main_label = self.root_policy().0.label;
+        let main_label = self.state.contents().root_policy().0.label;
         let cold =
             self.cold_policies.iter().filter(|(at, cold)| !cold.label.is_empty() && self.tree.is_live(**at));
         let cold =
@@ -486,7 +480,7 @@ impl HealthCheck<'_> {
 
     /// Whether the certificate of a chunkserver was revoked, so that it cannot start.
     fn is_revoked(&self, server: ServerId) -> bool {
-        self.access.removed_servers.contains_key(&server)
+        self.access.is_removed_server(server)
     }
 
     /// Where a store is, if it has reported that: ` (host:/data)`.
@@ -517,8 +511,8 @@ impl HealthCheck<'_> {
     fn stalled_repair(&self, view: &LeaderView) -> Option<Finding> {
         // A chunk with a replica on every server waits because the cluster is small, which is another
         // problem.
-        let servers = self.servers_in_use();
-        let wanted = self.highest_replication();
+        let servers = self.state.contents().servers_in_use();
+        let wanted = self.state.contents().highest_replication();
         let is_stalled = |repair: &&PendingRepair| {
             let item = &repair.item;
             let is_everywhere = servers < wanted && u64::from(item.live) >= servers;
@@ -576,7 +570,7 @@ impl HealthCheck<'_> {
         let can_be_copied = |handle| members(handle).iter().any(|m| is_sound((*m, handle)));
         let stays = |(store, handle): &(StoreId, ChunkHandle)| {
             members(*handle).contains(store) && !(is_replacing && can_be_copied(*handle))
-                || handle.is_strip() && self.state.uses_copy(*store, *handle)
+                || handle.is_strip() && self.state.storage().uses_copy(*store, *handle)
         };
 
         let lasting =

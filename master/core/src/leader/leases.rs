@@ -49,7 +49,7 @@ pub struct StoreLeases {
 }
 
 fn stores_with_lease(state: &Metadata) -> impl Iterator<Item = (StoreId, SessionId)> {
-    state.all_stores().filter_map(|(id, store)| Some((id, store.session()?)))
+    state.storage().all_stores().filter_map(|(id, store)| Some((id, store.session()?)))
 }
 
 impl StoreLeases {
@@ -82,7 +82,7 @@ impl StoreLeases {
         session: SessionId,
         received: Time,
     ) -> bool {
-        let has_lease = state.store(store).is_some_and(|s| s.session() == Some(session));
+        let has_lease = state.storage().store(store).is_some_and(|s| s.session() == Some(session));
         if has_lease {
             let received = self.not_before_election(received);
             let last = self.last_contact.entry(store).or_insert((session, received));
@@ -113,7 +113,7 @@ impl StoreLeases {
 
     /// Whether a store can be expected to answer.
     pub fn liveness(&self, now: Time, state: &Metadata, store: StoreId) -> StoreLiveness {
-        match state.store(store).and_then(|s| s.session()) {
+        match state.storage().store(store).and_then(|s| s.session()) {
             Some(session) if self.silent_for(now, store, session) < HEARTBEAT_TIMEOUT => StoreLiveness::Live,
             None if self.term_age(now) <= REGISTRATION_GRACE => StoreLiveness::AwaitingLease,
             _ => StoreLiveness::Unreachable,
@@ -139,7 +139,7 @@ impl StoreLeases {
 
     /// For how long stores that were removed from a chunk may still serve it, in milliseconds.
     pub fn removal_wait_ms(&self, now: Time, state: &Metadata, handle: ChunkHandle) -> u64 {
-        let removed = state.removals.unconfirmed_stores(handle).into_iter();
+        let removed = state.storage().removals().unconfirmed_stores(handle).into_iter();
         let left = removed.map(|(store, session)| {
             let silent = self.silent_for(now, store, session);
             Span(Span::from_ms(SESSION_MS).0.saturating_sub(silent.0)).ms_up()
@@ -153,7 +153,7 @@ impl StoreLeases {
 
     /// Refuses a new store if the table would become too long for a store of an earlier build.
     pub fn may_add_store(&self, state: &Metadata) -> Answer<()> {
-        if state.stores.len() < WHOLE_TABLE_STORES_MAX {
+        if state.storage().stores().len() < WHOLE_TABLE_STORES_MAX {
             return Ok(());
         }
         let is_earlier = |(id, session): &(StoreId, SessionId)| {

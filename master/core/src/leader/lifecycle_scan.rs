@@ -3,8 +3,9 @@
 
 mod judge;
 
-use crate::objects::lifecycle::{Lifecycle, as_mutation, bucket_at};
-use crate::{Command, Metadata};
+use crate::state::namespace::lifecycle::{Lifecycle, as_mutation, bucket_at};
+use crate::views::objects::Objects;
+use crate::{Command, Metadata, Sharing};
 use common::wire::client_master::Mutation;
 use common::wire::encoded_len;
 use common::wire::objects::{
@@ -80,8 +81,13 @@ impl ExpiredBatch {
 
     /// Examines a page of uploads. Returns the last name, if more may follow.
     fn add_uploads(&mut self, state: &Metadata, judge: &Judge, after: &[u8]) -> Option<Vec<u8>> {
-        let uploads = state.tree.child(self.bucket, UPLOADS.as_bytes())?;
-        let rest = state.tree.dentries().in_directory(uploads, after).filter(|upload| upload.name != after);
+        let uploads = state.namespace().tree().child(self.bucket, UPLOADS.as_bytes())?;
+        let rest = state
+            .namespace()
+            .tree()
+            .dentries()
+            .in_directory(uploads, after)
+            .filter(|upload| upload.name != after);
         for (count, upload) in (1..).zip(rest) {
             if judge.has_upload_expired(upload.name, upload.child) {
                 self.add(Deletion::Upload(upload.name.into()));
@@ -98,7 +104,10 @@ impl ExpiredBatch {
         let bucket = bucket_at(self.bucket);
         let after = after.into();
         let request = ListObjects { bucket, prefix: vec![], after, delimited: false, limit: OBJECT_PAGE_MAX };
-        let page = state.list_objects(None, &request).expect("the bucket is live, and nothing is delegated");
+        // A search must not suspend write-behind. Only a directory with expired objects is recalled, later.
+        let objects = Objects { sharing: &Sharing::default(), ..state.objects() };
+        let page =
+            objects.list_objects(None, &request).expect("the bucket is live, and nothing is delegated");
         for item in page.items {
             if judge.has_object_expired(&item) {
                 self.add(Deletion::Key {
@@ -116,14 +125,15 @@ impl ExpiredBatch {
 
 impl LifecycleScan {
     /// Examines the next page. Returns `None` if all buckets pause. `state` is a clone, so no lock is held.
-    pub fn step(&mut self, now: Time, wall_ns: i64, mut state: Metadata) -> Option<ExpiredBatch> {
-        // A search must not suspend write-behind. Only a directory with expired objects is recalled, later.
-        state.delegations = Default::default();
+    pub fn step(&mut self, now: Time, wall_ns: i64, state: Metadata) -> Option<ExpiredBatch> {
+        let namespace = state.namespace();
+
         let bucket = self.next_bucket(now, &state)?;
         self.last = bucket;
         let Pass { revision, stage } = self.passes.get_mut(&bucket).expect("`next_bucket` has added it");
         let mut batch = ExpiredBatch { bucket, revision: *revision, deletions: vec![], bytes: 0 };
-        let rules = state.lifecycles.in_effect(&state.tree, bucket).map_or(&[][..], Lifecycle::rules);
+        let rules =
+            namespace.lifecycles().in_effect(namespace.tree(), bucket).map_or(&[][..], Lifecycle::rules);
         let judge = Judge::new(&state, rules, wall_ns);
         let next = match stage {
             _ if rules.is_empty() => None,
@@ -136,15 +146,15 @@ impl LifecycleScan {
             }
             Stage::Paused { .. } => unreachable!("`next_bucket` ends the pause"),
         };
-        let pause_ms =
-            (state.tree.totals_of(bucket).entries * PAUSE_MS_PER_ENTRY).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
+        let pause_ms = (namespace.tree().totals_of(bucket).entries * PAUSE_MS_PER_ENTRY)
+            .clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
         *stage = next.unwrap_or(Stage::Paused { until: now + Span::from_ms(pause_ms) });
         Some(batch)
     }
 
     /// The next bucket in turn whose pass is in progress, or begins now.
     fn next_bucket(&mut self, now: Time, state: &Metadata) -> Option<FileId> {
-        let all = state.lifecycles.all();
+        let all = state.namespace().lifecycles().all();
         if self.passes.len() > all.len() {
             self.passes.retain(|bucket, _| all.contains_key(bucket));
         }

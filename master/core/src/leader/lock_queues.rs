@@ -98,14 +98,14 @@ impl LockQueues {
         of: Lockable,
         wanted: &WantedRange,
     ) -> RangeState {
-        match state.locks.conflict(of, wanted.holder, &wanted.range) {
+        match state.sharing().locks().conflict(of, wanted.holder, &wanted.range) {
             Some(other) if other.is_widened => {
                 self.recalls.add(other.holder, of);
                 RangeState::Recalled(other.holder)
             }
             Some(other) => RangeState::Locked(other.range),
             // The reply to this client's claim was lost. It must not queue behind those that wait for that claim.
-            None if state.locks.has_range(of, wanted.holder, &wanted.range) => RangeState::Free,
+            None if state.sharing().locks().has_range(of, wanted.holder, &wanted.range) => RangeState::Free,
             None if wanted.is_blocking && !self.is_first_waiter(now, of, wanted) => RangeState::Queued,
             None => RangeState::Free,
         }

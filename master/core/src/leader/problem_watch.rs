@@ -1,7 +1,7 @@
 //! Turns the reports on the cluster's health into events: when a problem begins, and when it ends.
 
 use super::health::findings::{Finding, Findings};
-use crate::events::ProblemKey;
+use crate::state::journal::events::ProblemKey;
 use common::frozen_text::FrozenText;
 use common::problem::{EventWording, ProblemCode, Subject};
 use common::wire::health::Severity;

@@ -44,21 +44,27 @@ impl Leadership {
 
     /// The clients with delegations that were silent for too long.
     pub fn silent_holders(&mut self, now: Time, state: &Metadata) -> Vec<ClientId> {
-        self.lock_holder_contacts.retain(|holder, _| state.locks.is_holder(*holder));
+        self.lock_holder_contacts.retain(|holder, _| state.sharing().locks().is_holder(*holder));
         let silent_for = |holder: &ClientId| match self.lock_holder_contacts.get(holder) {
             Some(heard) => now.since(*heard),
             None => self.leases.term_age(now),
         };
-        state.locks.holders().filter(|holder| silent_for(holder) > Span::from_ms(LOCK_LEASE_MS)).collect()
+        state
+            .sharing()
+            .locks()
+            .holders()
+            .filter(|holder| silent_for(holder) > Span::from_ms(LOCK_LEASE_MS))
+            .collect()
     }
 
     /// The clients that lose their locks, and the next step for each.
     pub fn holders_to_evict(&mut self, now: Time, state: &Metadata) -> Vec<(ClientId, EvictionStep)> {
-        let fences = state.locks.fences();
+        let fences = state.sharing().locks().fences();
         let mut silent = self.silent_holders(now, state);
         silent.retain(|holder| fences.covering(*holder).is_none());
         let of_silent = |holder| {
-            let needs_fence = state.has(Feature::Fences) && !state.locks.claimed_by(holder).is_empty();
+            let needs_fence =
+                state.has(Feature::Fences) && !state.sharing().locks().claimed_by(holder).is_empty();
             (holder, if needs_fence { EvictionStep::Fence } else { EvictionStep::Release })
         };
         let of_fenced = |holder| {
@@ -66,16 +72,22 @@ impl Leadership {
             let is_enforced = self.leases.all_enforce_fence(state, fence) || Mutant::FenceUnconfirmed.on();
             // Wait for the fenced client's uncommitted writes: the next lock holder would not see them, yet
             // they can still take effect.
-            let mut written =
-                self.leases.uncommitted_chunks(state, fence).filter_map(|handle| state.chunk(handle));
-            let is_writing = written.any(|chunk| state.locks.has_claimed(holder, chunk.file))
+            let mut written = self
+                .leases
+                .uncommitted_chunks(state, fence)
+                .filter_map(|handle| state.storage().chunk(handle));
+            let is_writing = written.any(|chunk| state.sharing().locks().has_claimed(holder, chunk.file))
                 && !Mutant::FencedWriteUnawaited.on();
             Some((
                 holder,
                 if is_enforced && !is_writing { EvictionStep::Release } else { EvictionStep::Wait },
             ))
         };
-        silent.into_iter().map(of_silent).chain(state.locks.holders().filter_map(of_fenced)).collect()
+        silent
+            .into_iter()
+            .map(of_silent)
+            .chain(state.sharing().locks().holders().filter_map(of_fenced))
+            .collect()
     }
 }
 

@@ -1,7 +1,6 @@
 //! Renewal of a store's lease: how the leading master answers a heartbeat.
 
 use super::{AccessListVersion, Leadership};
-use crate::strips::jobs;
 use crate::{Answer, Command, Metadata, require};
 use common::fence::{EnforcedFences, Fence};
 use common::limits::{REMOVALS_MAX, SESSION_MS, WHOLE_TABLE_STORES_MAX};
@@ -49,7 +48,7 @@ impl Heartbeat {
     pub fn check_build(&self, state: &Metadata) -> Answer<()> {
         let most = 2 * WHOLE_TABLE_STORES_MAX;
         let why = format_args!("the cluster has more than {most} stores; upgrade this chunkserver");
-        require(self.table.is_some() || state.stores.len() <= most, Code::UnknownVersion, why)
+        require(self.table.is_some() || state.storage().stores().len() <= most, Code::UnknownVersion, why)
     }
 
     /// The command that logs the removals confirmed by this heartbeat. It must be applied before the reply,
@@ -72,28 +71,33 @@ impl Leadership {
         received: Time,
         heartbeat: &Heartbeat,
     ) -> Option<RenewedLease> {
+        let storage = state.storage();
         let StoreHeartbeat { store, session, table, .. } = heartbeat.beat;
         if !self.leases.on_store_contact(state, store, session, received) {
             return None;
         }
         self.leases.record_reported_state(heartbeat);
-        let (removals, are_all) = state.removals_for(store, REMOVALS_MAX);
-        let (heard, truncated) = state.truncations_for(store, self.term, heartbeat.truncation_cursor);
+        let (removals, are_all) = storage.removals_for(store, REMOVALS_MAX);
+        let (heard, truncated) =
+            state.caches().truncations_for(store, self.term, heartbeat.truncation_cursor);
         let renewal = Renewal {
             // The lease is extended only by the reply that carries the last removals.
             session_ms: if are_all { SESSION_MS } else { 0 },
             removals,
-            repairs: state.repairs_for(store),
-            table: state.table_version(),
-            stores: (heartbeat.table.is_none() && state.table_version() != table)
-                .then(|| state.store_table()),
-            snapshot: state.last_snapshot(),
-            next_chunk: state.next_chunk(),
+            repairs: storage.repairs_for(store),
+            table: storage.table_version(),
+            stores: (heartbeat.table.is_none() && storage.table_version() != table)
+                .then(|| storage.store_table()),
+            snapshot: state.history().last_snapshot(),
+            next_chunk: storage.next_chunk(),
         };
-        let jobs = if heartbeat.supports_strips { jobs::tasks_of(state, store) } else { vec![] };
-        let fences =
-            heartbeat.fences.iter().flat_map(|own| state.locks.fences().after(own.last_number)).collect();
-        let table = heartbeat.table.and_then(|cursor| state.store_table_since(cursor));
+        let jobs = if heartbeat.supports_strips { storage.tasks_of(store) } else { vec![] };
+        let fences = heartbeat
+            .fences
+            .iter()
+            .flat_map(|own| state.sharing().locks().fences().after(own.last_number))
+            .collect();
+        let table = heartbeat.table.and_then(|cursor| storage.store_table_since(cursor));
         Some(RenewedLease { renewal, truncation_cursor: heard, truncated, jobs, fences, table })
     }
 }

@@ -117,7 +117,7 @@ impl WatchedStores {
     fn follow_last_step(&mut self, now: Time, state: &Metadata) {
         let Some(handle) = self.last_step.take() else { return };
         match &mut self.view {
-            Some(view) if state.stores.len() > FRESH_VIEW_STORES_MAX => {
+            Some(view) if state.storage().stores().len() > FRESH_VIEW_STORES_MAX => {
                 view.add_transfer(state, &mut self.traffic, handle)
             }
             _ => {
@@ -194,27 +194,28 @@ impl Repairs {
     /// Those are the ones that have been down for a while without being in maintenance, and those that are
     /// declared lost. `clock_ns` is the log's time.
     pub fn begin_round(&mut self, now: Time, clock_ns: u64, state: &Metadata) {
-        let in_service = state.all_stores().filter(|(_, store)| store.session().is_some()).count();
+        let storage = state.storage();
+        let in_service = storage.all_stores().filter(|(_, store)| store.session().is_some()).count();
         self.round = RoundBudget {
             chunks_left: ROUND_CHUNKS_MAX,
             proposals_left: PROPOSALS_MAX,
             attempts_max: attempts_max(in_service),
         };
         let down: BTreeSet<StoreId> =
-            state.all_stores().filter(|(_, s)| s.session().is_none()).map(|(id, _)| id).collect();
+            storage.all_stores().filter(|(_, s)| s.session().is_none()).map(|(id, _)| id).collect();
         self.down_since.retain(|id, _| down.contains(id));
         for id in down {
             self.down_since.entry(id).or_insert(now);
         }
         let down_for = |span: Span| -> BTreeSet<StoreId> {
             let is_over = |(id, since): &(&StoreId, &Time)| {
-                now.since(**since) > span && !state.stores.is_in_maintenance(**id, clock_ns)
+                now.since(**since) > span && !storage.stores().is_in_maintenance(**id, clock_ns)
             };
             self.down_since
                 .iter()
                 .filter(is_over)
                 .map(|(id, _)| *id)
-                .chain(state.stores.declared_lost())
+                .chain(storage.stores().declared_lost())
                 .collect()
         };
         let dead = down_for(self.times.dead_after);
@@ -236,7 +237,7 @@ impl Repairs {
             self.search(now, state);
         }
         if self.walk.found.is_empty() && now >= self.walk.due.max(self.walk.paused_until) {
-            let most = WALK_WORK_MAX / state.stores.len().max(WALK_WORK_MAX / ROUND_CHUNKS_MAX);
+            let most = WALK_WORK_MAX / storage.stores().len().max(WALK_WORK_MAX / ROUND_CHUNKS_MAX);
             (self.walk.found, self.walk.cursor) =
                 self.stores.planner(state).walk_chunks(self.walk.cursor, WALK_CHUNKS_MAX, most);
             self.walk.found.reverse();
@@ -247,13 +248,14 @@ impl Repairs {
     /// Queues the chunks whose writers are blocked by a store in maintenance. A maintenance avoids copies,
     /// but must not stall writes.
     fn enqueue_blocked(&mut self, state: &Metadata) {
+        let storage = state.storage();
         let WatchedStores { in_maintenance, blocked_chunks: awaited, .. } = &mut self.stores;
         let is_in_maintenance = |chunk: &Chunk| {
-            state.chunks.holders(chunk).replicas().iter().any(|id| in_maintenance.contains(id))
+            storage.chunks().holders(chunk).replicas().iter().any(|id| in_maintenance.contains(id))
         };
-        awaited.retain(|handle| state.chunk(*handle).is_some_and(is_in_maintenance));
+        awaited.retain(|handle| storage.chunk(*handle).is_some_and(is_in_maintenance));
         for handle in awaited.clone() {
-            if state.repair(handle).is_none() && !self.retry_at.contains_key(&handle) {
+            if storage.repair(handle).is_none() && !self.retry_at.contains_key(&handle) {
                 self.enqueue((Flaw::Missing { live: 1 }, handle));
             }
         }
@@ -265,7 +267,7 @@ impl Repairs {
         let mut is_full = false;
         for (flaw, handle) in found {
             self.record_flaw(now, flaw, handle);
-            if state.repair(handle).is_none() && !self.retry_at.contains_key(&handle) {
+            if state.storage().repair(handle).is_none() && !self.retry_at.contains_key(&handle) {
                 is_full |= !self.enqueue((flaw, handle));
             }
         }
@@ -321,7 +323,8 @@ impl Repairs {
         if !self.flawed.is_empty() {
             let planner = self.stores.planner(state);
             self.flawed.retain(|handle, waiting| {
-                let is_built = state.jobs.get(handle).is_some_and(|job| job.rebuild_target().is_some());
+                let is_built =
+                    state.storage().jobs().get(handle).is_some_and(|job| job.rebuild_target().is_some());
                 let stays = |flaw| match flaw {
                     // The scan finds these chunks again once they can move. Until then, the health report
                     // shows crowded racks.
@@ -331,15 +334,19 @@ impl Repairs {
                     }
                     _ => true,
                 };
-                is_built || state.repair(*handle).is_some() || planner.flaw(*handle).is_some_and(stays)
+                is_built
+                    || state.storage().repair(*handle).is_some()
+                    || planner.flaw(*handle).is_some_and(stays)
             });
         }
         Some(self.items(now, state))
     }
 
     fn items(&self, now: Time, state: &Metadata) -> (Vec<PendingRepair>, u64) {
-        let live_of = |chunk: &Chunk| state.chunks.holders(chunk).redundancy(|id| state.stores.is_up(id));
-        let live = |handle| state.chunk(handle).map_or(0, live_of) as u8;
+        let storage = state.storage();
+        let live_of =
+            |chunk: &Chunk| storage.chunks().holders(chunk).redundancy(|id| storage.stores().is_up(id));
+        let live = |handle| storage.chunk(handle).map_or(0, live_of) as u8;
         let count =
             self.flawed.values().filter(|w| !w.flaw.can_wait() || w.blocked_by.is_none()).count() as u64;
         let mut waiting: Vec<_> =
@@ -349,11 +356,13 @@ impl Repairs {
         let item = |handle: ChunkHandle, live: u8| RepairItem {
             handle,
             live,
-            want: state.chunk(handle).map_or(0, |chunk| state.chunks.holders(chunk).full_redundancy() as u8),
-            target: state
+            want: storage
+                .chunk(handle)
+                .map_or(0, |chunk| storage.chunks().holders(chunk).full_redundancy() as u8),
+            target: storage
                 .repair(handle)
                 .map(|r| r.target)
-                .or_else(|| state.jobs.get(&handle)?.rebuild_target()),
+                .or_else(|| storage.jobs().get(&handle)?.rebuild_target()),
             ms: now.since(self.flawed[&handle].since).0 / 1_000_000,
             why: self.flawed[&handle].blocked_by.map_or("", BlockReason::text).into(),
         };
@@ -367,19 +376,25 @@ impl Repairs {
     /// Commands that end the attempts that have taken too long, or whose source or target is down, and the
     /// moves that no store has begun to copy within that time.
     pub fn end_late_attempts(&mut self, now: Time, state: &Metadata) -> Vec<Command> {
+        let storage = state.storage();
         let attempts: BTreeSet<(ChunkHandle, u64)> =
-            state.repairs().map(|(handle, repair)| (handle, repair.attempt)).collect();
+            storage.repairs().map(|(handle, repair)| (handle, repair.attempt)).collect();
         self.attempt_starts.retain(|attempt, _| attempts.contains(attempt));
         let is_over = |(handle, repair): &(ChunkHandle, RepairAttempt)| {
             let began = *self.attempt_starts.entry((*handle, repair.attempt)).or_insert(now);
-            let has_source = state.chunk(*handle).is_some_and(|chunk| state.stores.is_up(chunk.primary));
-            !has_source || !state.stores.is_up(repair.target) || now.since(began) > self.times.attempt_timeout
+            let has_source =
+                storage.chunk(*handle).is_some_and(|chunk| storage.stores().is_up(chunk.primary));
+            !has_source
+                || !storage.stores().is_up(repair.target)
+                || now.since(began) > self.times.attempt_timeout
         };
-        let over = state.repairs().filter(is_over);
+        let over = storage.repairs().filter(is_over);
         let mut commands: Vec<Command> =
             over.map(|(handle, repair)| Command::EndRepair { handle, attempt: repair.attempt }).collect();
-        let idle =
-            state.moving_chunks().map(|(handle, _)| handle).filter(|handle| state.repair(*handle).is_none());
+        let idle = storage
+            .moving_chunks()
+            .map(|(handle, _)| handle)
+            .filter(|handle| storage.repair(*handle).is_none());
         let since = |handle| (handle, self.idle_moves.get(&handle).copied().unwrap_or(now));
         self.idle_moves = idle.map(since).collect();
         let late =
@@ -392,13 +407,13 @@ impl Repairs {
     pub fn next(&mut self, now: Time, state: &Metadata, salt: u64) -> NextRepair {
         self.stores.follow_last_step(now, state);
         let RoundBudget { chunks_left, proposals_left, attempts_max } = self.round;
-        if proposals_left == 0 || state.repairs.tables().repairs.len() >= attempts_max {
+        if proposals_left == 0 || state.storage().attempts().tables().repairs.len() >= attempts_max {
             return NextRepair::RoundOver;
         }
         let urgent = if chunks_left > 0 { self.queue.pop_first() } else { None };
         // A quarter of the concurrent attempts is reserved for urgent flaws.
-        let has_capacity =
-            now >= self.walk.paused_until && state.repairs.tables().repairs.len() < attempts_max / 4 * 3;
+        let has_capacity = now >= self.walk.paused_until
+            && state.storage().attempts().tables().repairs.len() < attempts_max / 4 * 3;
         let Some((_, handle)) = urgent.or_else(|| self.walk.found.pop_if(|_| has_capacity)) else {
             return NextRepair::RoundOver;
         };

@@ -38,7 +38,7 @@ impl CorruptionReport {
     /// Whether a store has found damage on its disk. A store also reports each strip that it is asked for and
     /// lacks, such as one of an abandoned job, since only the masters know whether it should have it.
     pub fn is_damage(&self, state: &Metadata) -> bool {
-        self.is_self_reported && state.uses_copy(self.store, self.handle)
+        self.is_self_reported && state.storage().uses_copy(self.store, self.handle)
     }
 }
 
@@ -74,11 +74,12 @@ impl BlockedChunks {
 impl Leadership {
     /// Judges a primary's report. The primary itself may be the faulty one, and leave the chunk.
     pub fn judge(&mut self, now: Time, state: &Metadata, report: &ReplicaReport) -> Judgement {
+        let storage = state.storage();
         let ReplicaReport { reporter, handle, epoch, .. } = *report;
-        let config = match state.config(handle) {
+        let config = match storage.config(handle) {
             Ok(config) if (config.epoch, config.primary, config.code()) == (epoch, reporter, None) => config,
             _ => {
-                let decision = state.config_for_store(handle).map(Decision::Answer);
+                let decision = storage.config_for_store(handle).map(Decision::Answer);
                 return Judgement { new_suspects: vec![], decision };
             }
         };
@@ -94,8 +95,8 @@ impl Leadership {
                 Err(Refusal::new(Code::Busy, "the suspected store has a valid lease; try again"))
             }
             // Avoid log entries without effect: the primary repeats its report until the replica works again.
-            remove => state
-                .may_remove_replicas(handle, &remove)
+            remove => storage
+                .may_remove_replicas(state.step(), handle, &remove)
                 .inspect_err(|_| self.blocked_chunks.add(handle))
                 .map(|()| Decision::Propose(Command::Reconfigure { handle, epoch, remove, primary: None })),
         };
@@ -114,12 +115,12 @@ impl Leadership {
         handle: ChunkHandle,
         epoch: Epoch,
     ) -> Answer<Decision> {
-        let config = state.config_unless_lost(handle)?;
+        let config = state.storage().config_unless_lost(handle)?;
         let is_gone = self.leases.liveness(now, state, config.primary) == StoreLiveness::Unreachable;
         if config.epoch != epoch || !is_gone {
             return Ok(Decision::Answer(StoreReply::Config(config)));
         }
-        if state.may_remove_replicas(handle, &[config.primary]).is_err() {
+        if state.storage().may_remove_replicas(state.step(), handle, &[config.primary]).is_err() {
             self.blocked_chunks.add(handle);
         }
         Ok(Decision::Propose(Command::Reconfigure {
@@ -144,13 +145,14 @@ impl Leadership {
         report: CorruptionReport,
         corrupt: &BTreeSet<StoreId>,
     ) -> Answer<Decision> {
+        let storage = state.storage();
         let CorruptionReport { store, handle, epoch, is_self_reported: by_itself } = report;
         if handle.is_strip() {
             return self.on_damaged_strip(state, store, handle);
         }
-        let config = state.config(handle)?;
+        let config = storage.config(handle)?;
         if config.epoch != epoch {
-            return state.config_for_store(handle).map(Decision::Answer);
+            return storage.config_for_store(handle).map(Decision::Answer);
         }
         if config.code().is_some() {
             let position =
@@ -162,7 +164,7 @@ impl Leadership {
             config.members.iter().copied().filter(|m| *m != store && is_live(m)).collect();
         // If all replicas are corrupt, the reported one may have the only good copy of some bytes.
         let sound: Vec<StoreId> = live.iter().copied().filter(|id| !corrupt.contains(id)).collect();
-        let want = state.chunk(handle).map_or(0, |chunk| chunk.replication as usize);
+        let want = storage.chunk(handle).map_or(0, |chunk| chunk.replication as usize);
         let is_enough = live.len() >= MIN_REPLICAS.min(want);
         require(!sound.is_empty() && (is_enough || by_itself), Code::Frozen, handle)?;
         require(!by_itself || self.suspicions.is_corruption_confirmed(now, store), Code::Busy, handle)?;
@@ -182,19 +184,20 @@ fn replace_corrupt(
     corrupt: StoreId,
     sound: &[StoreId],
 ) -> Answer<Command> {
-    let chunk = state.chunks.find(handle)?;
+    let storage = state.storage();
+    let chunk = storage.chunks().find(handle)?;
     let epoch = chunk.epoch;
-    let members = state.chunks.holders(chunk).replicas();
-    require(state.rules.has(Feature::FrozenChunkRepair), Code::Frozen, handle)?;
+    let members = storage.chunks().holders(chunk).replicas();
+    require(state.has(Feature::FrozenChunkRepair), Code::Frozen, handle)?;
     if chunk.primary == corrupt {
         return Ok(Command::Reconfigure { handle, epoch, remove: vec![], primary: sound.first().copied() });
     }
     // A new replica cannot join while an existing one is down.
-    let can_be_copied = sound.contains(&chunk.primary) && members.iter().all(|m| state.stores.is_up(*m));
+    let can_be_copied = sound.contains(&chunk.primary) && members.iter().all(|m| storage.stores().is_up(*m));
     let has_target =
         || Planner::new(state, &StoreView::of(state, BTreeSet::new())).can_replace(handle, corrupt);
     require(
-        can_be_copied && state.may_move_from(handle, chunk, corrupt) && has_target(),
+        can_be_copied && storage.may_move_from(state.step(), handle, chunk, corrupt) && has_target(),
         Code::Frozen,
         handle,
     )?;

@@ -39,7 +39,7 @@ impl StopCheck {
 
     /// The masters and chunkservers in maintenance, and the milliseconds that are left of it.
     fn in_maintenance(&self) -> impl Iterator<Item = (Principal, u64)> {
-        let stores = &self.state.stores;
+        let stores = self.state.storage().stores();
         let masters =
             stores.maintained_masters(self.now_ns).filter(|(id, _)| self.masters.all.contains_key(id));
         let masters = masters.map(|(id, until)| (Principal::Master(id), until));
@@ -107,13 +107,16 @@ impl StopCheck {
 
     fn chunkserver_verdict(&self, server: ServerId, free: StopVerdict) -> Answer<StopVerdict> {
         let StopCheck { state, live_stores: live, now_ns, .. } = self;
-        require(state.stores.has_stores(server), Code::NoSuchStore, server)?;
-        let is_reliable = |id| live.contains(&id) && !state.stores.is_in_maintenance(id, *now_ns);
+        require(state.storage().stores().has_stores(server), Code::NoSuchStore, server)?;
+        let is_reliable = |id| live.contains(&id) && !state.storage().stores().is_in_maintenance(id, *now_ns);
         let absence =
             Planner::new(state, &StoreView::of(state, live.clone())).impact_of_stopping(server, is_reliable);
         let chunks = absence.chunks;
         let at_risk = absence.chunks_at_risk;
-        let is_up = state.all_stores().any(|(_, store)| store.server == server && store.session().is_some());
+        let is_up = state
+            .storage()
+            .all_stores()
+            .any(|(_, store)| store.server == server && store.session().is_some());
         let lack = match at_risk {
             0 => "too few servers would be left for new chunks".into(),
             _ => format!("{at_risk} of its {chunks} chunks would have too few live replicas"),

@@ -4,8 +4,7 @@
 use super::Leadership;
 use crate::planner::forms::StoreShortage;
 use crate::planner::{Planner, StoreView};
-use crate::stores::fullness::FillLimit;
-use crate::strips::jobs;
+use crate::state::storage::stores::fullness::FillLimit;
 use crate::{Answer, CodingJob, Command, Decision, JobPlan, Metadata, require};
 use common::wire::strips::{JobFailure, JobReport};
 use common::{ChunkHandle, Code, Epoch, Feature, Refusal, Span, StoreId, Time};
@@ -92,16 +91,16 @@ impl Leadership {
         epoch: Epoch,
         report: JobReport,
     ) -> Answer<Decision> {
-        let is_awaited = jobs::awaits_report(state, handle, epoch, store, report);
+        let is_awaited = state.storage().awaits_report(handle, epoch, store, report);
         if let (JobReport::GaveUp(why), true) = (report, is_awaited) {
             self.failed_jobs.add(now, handle, why);
         }
         // Only the log entry may refuse a switch, so that the refusal is final.
-        let is_switch = matches!(report, JobReport::Switch { .. }) && state.rules.has(Feature::Erasure);
+        let is_switch = matches!(report, JobReport::Switch { .. }) && state.has(Feature::Erasure);
         if is_awaited || is_switch {
             Ok(Decision::Propose(Command::Recoded { handle, epoch, store, report }))
         } else {
-            state.config_for_store(handle).map(Decision::Answer)
+            state.storage().config_for_store(handle).map(Decision::Answer)
         }
     }
 
@@ -116,17 +115,18 @@ impl Leadership {
         handle: ChunkHandle,
         epoch: Epoch,
     ) -> Answer<Decision> {
-        let chunk = state.chunks.find(handle)?;
+        let storage = state.storage();
+        let chunk = storage.chunks().find(handle)?;
         let has_begun = matches!(
-            state.jobs.get(&handle),
+            storage.jobs().get(&handle),
             Some(CodingJob::Building { plan: JobPlan::Decode { is_urgent: true, .. }, .. })
         );
         if (chunk.epoch, chunk.primary) != (epoch, store) || chunk.code().is_none() || has_begun {
-            return state.config_for_store(handle).map(Decision::Answer);
+            return storage.config_for_store(handle).map(Decision::Answer);
         }
-        require(state.part_of(handle).is_some(), Code::NoSuchChunk, handle)?;
+        require(state.contents().part_of(handle).is_some(), Code::NoSuchChunk, handle)?;
         require(
-            state.chunks.holders(chunk).redundancy(|id| state.stores.is_up(id)) > 0,
+            storage.chunks().holders(chunk).redundancy(|id| storage.stores().is_up(id)) > 0,
             Code::Frozen,
             handle,
         )?;
@@ -137,7 +137,7 @@ impl Leadership {
         let Ok(stores) = among(self.leases.stores_supporting_strips(state)) else {
             // A new leader may not know yet which stores support strips. If others would do, let the caller
             // retry.
-            let all = state.all_stores().map(|(id, _)| id).collect();
+            let all = storage.all_stores().map(|(id, _)| id).collect();
             let code = match among(all) {
                 Ok(_) | Err(StoreShortage::Busy) => Code::Busy,
                 Err(StoreShortage::Servers | StoreShortage::Racks) => Code::DiskFull,
@@ -162,16 +162,18 @@ impl Leadership {
         store: StoreId,
         strip: ChunkHandle,
     ) -> Answer<Decision> {
+        let storage = state.storage();
         let handle = strip.chunk();
-        let epoch = state.chunks.find(handle)?.epoch;
-        require(state.uses_copy(store, strip), Code::StaleEpoch, strip)?;
-        let waits = state.jobs.contains_key(&handle) || self.failed_jobs.paused_until.contains_key(&handle);
+        let epoch = storage.chunks().find(handle)?.epoch;
+        require(storage.uses_copy(store, strip), Code::StaleEpoch, strip)?;
+        let waits =
+            storage.jobs().contains_key(&handle) || self.failed_jobs.paused_until.contains_key(&handle);
         // This rebuild would fail again, and delay the repair that gives the chunk replicas
         // (`planner/steps.rs`).
-        let is_leaving = |id: &StoreId| state.is_declared_lost(*id) || state.stores.is_drained(*id);
+        let is_leaving = |id: &StoreId| storage.is_declared_lost(*id) || storage.stores().is_drained(*id);
         let is_futile = self.failed_jobs.damaged_until.contains_key(&handle)
-            && state.chunks.copies(handle).iter().any(|(id, _)| is_leaving(id));
-        require(!waits && !is_futile && state.stores.is_up(store), Code::Busy, strip)?;
+            && storage.chunks().copies(handle).iter().any(|(id, _)| is_leaving(id));
+        require(!waits && !is_futile && storage.stores().is_up(store), Code::Busy, strip)?;
         let position = strip.position().expect("it is a strip");
         let stores = StoreView::of(state, self.leases.stores_supporting_strips(state));
         let store = Planner::new(state, &stores).store_for_damaged_strip(handle, position);

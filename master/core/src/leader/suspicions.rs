@@ -56,8 +56,9 @@ impl Suspicions {
         session: SessionId,
         late: Span,
     ) -> Answer<bool> {
-        require(state.stores.session_of(store) == Some(session), Code::NotInSession, store)?;
-        let used = || state.all_stores().filter(|(id, _)| !state.is_declared_lost(*id));
+        let storage = state.storage();
+        require(storage.stores().session_of(store) == Some(session), Code::NotInSession, store)?;
+        let used = || storage.all_stores().filter(|(id, _)| !storage.is_declared_lost(*id));
         let down = used().filter(|(_, s)| s.session().is_none()).count();
         Ok(self.detector.should_self_fence(now, store, late, used().count(), down))
     }
@@ -71,7 +72,7 @@ impl Suspicions {
 
     /// The stores whose mark has to be removed now, because they have been suspected for long enough.
     pub fn stores_to_clear(&mut self, now: Time, state: &Metadata) -> Vec<StoreId> {
-        let marked = state.all_stores().filter(|(_, store)| store.suspected).map(|(id, _)| id);
+        let marked = state.storage().all_stores().filter(|(_, store)| store.suspected).map(|(id, _)| id);
         let is_over = |store: &StoreId| {
             self.detector.is_suspicion_over(now, *store) && self.is_proposal_due(now, state, *store, false)
         };
@@ -81,7 +82,7 @@ impl Suspicions {
     /// Whether to propose setting or clearing a store's suspected mark. Many reports arrive before a proposal
     /// is committed, so it is repeated only after `PROPOSAL_TIMEOUT`.
     fn is_proposal_due(&mut self, now: Time, state: &Metadata, store: StoreId, suspected: bool) -> bool {
-        let differs = state.store(store).is_some_and(|s| s.suspected != suspected);
+        let differs = state.storage().store(store).is_some_and(|s| s.suspected != suspected);
         let last = self.proposed_at.get(&(store, suspected));
         let is_due = differs && last.is_none_or(|last| now.since(*last) > PROPOSAL_TIMEOUT);
         if is_due {

@@ -6,20 +6,29 @@
 //! Files that were restored from the trash since are in it again. If a chunk of a snapshot was written to
 //! since, the snapshot shows the new data, and the old data is in `LOST_FOUND`.
 
-use super::surveyed_strips::{ReadableStrips, SurveyedStrips};
-use crate::access::MemberRecord;
-use crate::{Answer, Chunk, CodingJob, Command, LogCommand, Metadata};
+mod freed_files;
+mod survey;
+mod surveyed_strips;
+
+pub use survey::StoreSurvey;
+
+use crate::ops::chunks::ChunkOps;
+use crate::ops::expiry::ExpiryOps;
+use crate::ops::members::MemberOps;
+use crate::ops::mutations::Mutations;
+use crate::ops::snapshots::SnapshotOps;
+use crate::state::access::MemberRecord;
+use crate::{
+    Access, Answer, Chunk, CodingJob, Command, Contents, History, Journal, LogCommand, Namespace, Sharing,
+    Step, Storage,
+};
 use common::limits::MIN_REPLICAS;
-use common::wire::ChunkConfig;
-use common::wire::access::AccessList;
-use common::wire::chunk_master::{Register, ReplicaRemoval, ReportedChunk};
 use common::wire::client_master::{MasterReply, Mutation, Owner};
 use common::wire::objects::{UPLOAD_KEY_XATTR, UPLOADS};
 use common::wire::path::{entry_path, inode_path};
-use common::wire::strips::{RememberedCluster, ReportedStrip};
-use common::{ChunkHandle, Epoch, Feature, FileId, Mutant, PublicKey, Refusal, Rules, ServerId, StoreId};
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use common::{ChunkHandle, Epoch, Feature, FileId, Refusal, Rules, StoreId};
+use std::collections::BTreeSet;
+use survey::ReportedCopies;
 
 /// The directory for chunks that no file refers to, because their files are newer than the recovered state.
 pub const LOST_FOUND: &str = "/lost+found";
@@ -30,58 +39,6 @@ const FILE_IDS_SKIPPED: u64 = 1 << 30;
 /// A mirror that runs every minute uses this many numbers in 45 days.
 const SNAPSHOT_IDS_SKIPPED: u64 = 1 << 16;
 const MEMBER_IDS_SKIPPED: u32 = 1 << 16;
-
-/// A chunkserver and the public key of its certificate.
-type CertifiedServer = (ServerId, PublicKey);
-
-#[derive(Clone, Debug, Default)]
-struct ReportedCopies {
-    /// The latest configuration that any replica has recorded.
-    config: Option<ChunkConfig>,
-    length: u64,
-    /// The stores with a copy, and whether each still considers itself a replica.
-    is_replica_by_store: BTreeMap<StoreId, bool>,
-    strips: SurveyedStrips,
-}
-
-impl ReportedCopies {
-    /// The stores whose copies contain all writes acknowledged up to the latest reported configuration.
-    fn replicas(&self) -> Vec<StoreId> {
-        let members = self.config.iter().flat_map(|config| &config.members);
-        members.filter(|member| self.is_replica_by_store.get(member) == Some(&true)).copied().collect()
-    }
-
-    /// Like `members`, given that the masters know the replicas `known` in `epoch`. If that epoch is later
-    /// than any reported one, other stores are left out: they may lack writes acknowledged in it.
-    fn current_replicas(&self, epoch: Epoch, known: &[StoreId]) -> Vec<StoreId> {
-        let mut members = self.replicas();
-        let is_older = self.config.as_ref().is_some_and(|config| config.epoch < epoch);
-        if is_older && !Mutant::OutdatedRecovered.on() {
-            members.retain(|member| known.contains(member));
-        }
-        if self.epoch() < self.strips.latest_label() && !Mutant::OldReplicaRecovered.on() {
-            members.clear();
-        }
-        members
-    }
-
-    /// Enough strips to read the chunk, unless its replicas are newer than the strips.
-    fn latest_strips(&self) -> Option<ReadableStrips> {
-        self.strips
-            .readable()
-            .filter(|strips| self.replicas().is_empty() || self.epoch() < Some(strips.label))
-    }
-
-    /// The latest epoch that a replica has recorded.
-    fn epoch(&self) -> Option<Epoch> {
-        self.config.as_ref().map(|config| config.epoch)
-    }
-
-    /// All stores, each with the handle of its copy or strip.
-    fn all(&self, handle: ChunkHandle) -> impl Iterator<Item = (StoreId, ChunkHandle)> {
-        self.is_replica_by_store.keys().map(move |store| (*store, handle)).chain(self.strips.all())
-    }
-}
 
 /// The inputs for deciding whether surviving data may be outdated, and whether to use it anyway.
 #[derive(Clone, Copy, Debug)]
@@ -102,100 +59,6 @@ impl StoreLosses {
 /// The preferred store if it is a replica, otherwise the first replica.
 fn choose_primary(members: &[StoreId], preferred: StoreId) -> StoreId {
     if members.contains(&preferred) { preferred } else { members[0] }
-}
-
-/// The chunks, strips and access lists that the stores report for a recovery.
-#[derive(Clone, Debug, Default)]
-pub struct StoreSurvey {
-    /// The latest access list that each chunkserver has received.
-    access_lists: BTreeMap<Option<ServerId>, AccessList>,
-    stores: BTreeMap<StoreId, (Register, Option<CertifiedServer>)>,
-    chunks: BTreeMap<ChunkHandle, ReportedCopies>,
-    accepts_outdated: bool,
-    /// The latest generation of the masters that a store with strips has recorded.
-    generation: u16,
-    /// Stores that are newer than the recovered state, according to the stores with strips or the
-    /// administrator.
-    newer_stores: BTreeSet<StoreId>,
-}
-
-impl StoreSurvey {
-    /// Allows an outdated copy to replace a chunk whose current copies are all lost.
-    pub fn accept_outdated(&mut self) {
-        self.accepts_outdated = true;
-    }
-
-    /// Adds a store, whose copies follow. `by` is its chunkserver, if that has a certificate.
-    pub fn add_store(&mut self, id: StoreId, register: Register, by: Option<CertifiedServer>) {
-        self.stores.insert(id, (register, by));
-    }
-
-    /// Adds the access list that the chunkserver `by` last received from the masters.
-    pub fn add_access(&mut self, by: Option<ServerId>, list: AccessList) {
-        let known = self.access_lists.entry(by).or_default();
-        if list.version > known.version {
-            *known = list;
-        }
-    }
-
-    /// The latest access list. A removed chunkserver could forge one, so its list is ignored if most other
-    /// chunkservers list it as removed.
-    fn latest_access(&self) -> AccessList {
-        let is_removed = |by: &Option<ServerId>| {
-            let Some(server) = by else { return false };
-            let others = self.access_lists.iter().filter(|(other, _)| *other != by);
-            let (all, against) = others.fold((0, 0), |(all, against), (_, list)| {
-                (all + 1, against + usize::from(list.removed.contains(server)))
-            });
-            against > all / 2
-        };
-        let counted = self.access_lists.iter().filter(|(by, _)| !is_removed(by)).map(|(_, list)| list);
-        counted.max_by_key(|list| list.version).cloned().unwrap_or_default()
-    }
-
-    pub fn add_copy(&mut self, by: StoreId, copy: ReportedChunk) {
-        let copies = self.chunks.entry(copy.config.handle).or_default();
-        copies.is_replica_by_store.insert(by, !copy.removed);
-        if copy.removed {
-            return;
-        }
-        copies.length = copies.length.max(copy.length);
-        // Within an epoch, a truncation may have reached only some replicas, so the shorter length is the
-        // newer one.
-        let age = |config: &ChunkConfig| (config.epoch, config.sealed.map(Reverse));
-        if copies.config.as_ref().is_none_or(|known| age(known) < age(&copy.config)) {
-            copies.config = Some(copy.config);
-        }
-    }
-
-    /// Adds what a store with strips remembers of the cluster. `state` is the one that is being recovered.
-    pub fn add_remembered_cluster(&mut self, cluster: RememberedCluster, state: &Metadata) {
-        self.generation = self.generation.max(cluster.generation);
-        self.add_newer_stores(cluster.stores, state);
-    }
-
-    /// Adds the stores that `state` does not know yet. Those that do not report count as lost.
-    pub fn add_newer_stores(&mut self, stores: Vec<StoreId>, state: &Metadata) {
-        self.newer_stores.extend(stores.into_iter().filter(|id| id.0 >= state.stores.tables().next_store));
-    }
-
-    pub fn add_strip(&mut self, by: StoreId, strip: ReportedStrip) {
-        self.chunks.entry(strip.strip.chunk()).or_default().strips.add(by, strip);
-    }
-
-    /// Records a strip that the masters had removed from its store, but that the store still has.
-    pub fn add_strip_removal(&mut self, by: StoreId, removal: ReplicaRemoval) {
-        self.chunks.entry(removal.handle.chunk()).or_default().strips.add_removal(by, removal);
-    }
-
-    /// All stores that have a replica of a chunk, as far as is known, and the new ones that may have strips.
-    pub fn referenced_stores(&self) -> BTreeSet<StoreId> {
-        let configs = self.chunks.values().filter_map(|copies| copies.config.as_ref());
-        configs
-            .flat_map(|config| config.members.iter().copied())
-            .chain(self.newer_stores.iter().copied())
-            .collect()
-    }
 }
 
 /// A multipart upload that a recovery has ended.
@@ -242,54 +105,72 @@ pub struct RecoveryReport {
     pub truncated_files: Vec<Vec<u8>>,
 }
 
-impl Metadata {
-    /// Starts the next generation, with what the stores hold, and without the stores that are lost.
-    ///
-    /// # Errors
-    /// A lost store is unknown.
-    pub fn recover(&mut self, survey: StoreSurvey, lost: &[StoreId], wall_ns: i64) -> Answer<RecoveryReport> {
+/// Brings an old state into agreement with what the stores report.
+pub(crate) struct Recovery<'a> {
+    pub(crate) namespace: &'a mut Namespace,
+    pub(crate) storage: &'a mut Storage,
+    pub(crate) history: &'a mut History,
+    pub(crate) sharing: &'a mut Sharing,
+    pub(crate) access: &'a mut Access,
+    pub(crate) journal: &'a mut Journal,
+    pub(crate) step: &'a mut Step,
+}
+
+impl Recovery<'_> {
+    /// See `Metadata::recover`.
+    pub(crate) fn recover(
+        &mut self,
+        survey: StoreSurvey,
+        lost: &[StoreId],
+        wall_ns: i64,
+    ) -> Answer<RecoveryReport> {
         let access = survey.latest_access();
         let StoreSurvey { access_lists: _, stores, mut chunks, accepts_outdated, generation, newer_stores } =
             survey;
         let unknown = newer_stores.iter().filter(|id| !stores.contains_key(id)).count();
         // Add the chunkservers that were admitted after the recovered state.
         let by = stores.values().filter_map(|(_, by)| *by);
-        let next = self.stores.next_server();
+        let next = self.storage.stores().next_server();
         for (server, key) in by.filter(|(server, _)| *server >= next).collect::<BTreeSet<_>>() {
-            self.put_server(server, MemberRecord { key, name: String::new() });
+            self.member_ops().put_server(server, MemberRecord { key, name: String::new() });
         }
-        self.repeat_member_removals(&access);
-        self.access.version = self.access.version.max(access.version);
+        self.member_ops().repeat_member_removals(&access);
+        self.access.raise_version_to(access.version);
         // The state may predate an earlier recovery, whose generation the stores have recorded.
         let configs = chunks.values().filter_map(|copies| copies.config.as_ref());
-        let last =
-            configs.map(|config| config.epoch.generation()).fold(generation.max(self.generation), u16::max);
+        let last = configs
+            .map(|config| config.epoch.generation())
+            .fold(generation.max(self.step.generation), u16::max);
         if chunks.values().any(|copies| copies.strips.latest_label().is_some()) {
             // Earlier builds could not read the next Raft snapshot, so they must not become masters.
-            self.rules = Rules(self.rules.0.max(Feature::Erasure.version()));
+            self.step.rules = Rules(self.step.rules.0.max(Feature::Erasure.version()));
         }
         self.begin_generation(last + 1, chunks.last_key_value().map_or(0, |(handle, _)| handle.counter()));
         for (id, (register, by)) in stores {
-            self.stores.adopt(id, register, by.map(|(server, _)| server));
+            self.storage.stores_mut().adopt(id, register, by.map(|(server, _)| server));
         }
         for store in lost {
-            self.stores.declare_lost(*store)?;
+            self.storage.stores_mut().declare_lost(*store)?;
         }
-        let losses =
-            StoreLosses { lost_stores: self.stores.declared_lost().count() + unknown, accepts_outdated };
+        let losses = StoreLosses {
+            lost_stores: self.storage.stores().declared_lost().count() + unknown,
+            accepts_outdated,
+        };
         let mut done = RecoveryReport { uploads: self.rescue_uploads(wall_ns), ..RecoveryReport::default() };
         let mut unnamed = BTreeSet::new();
         let mut freed = BTreeSet::new();
         // A chunk that no store reports was freed, unless it may have been on a lost store.
         let have_all_reported = lost.is_empty() && unknown == 0;
-        for handle in self.chunks.iter().map(|(handle, _)| handle).collect::<Vec<_>>() {
+        for handle in self.storage.chunks().iter().map(|(handle, _)| handle).collect::<Vec<_>>() {
             let copies = chunks.remove(&handle).unwrap_or_default();
-            if have_all_reported && copies.all(handle).next().is_none() && !self.is_lost(handle) {
+            if have_all_reported && copies.all(handle).next().is_none() && !self.storage.is_lost(handle) {
                 freed.insert(handle);
             }
             self.recover_chunk(handle, &copies, losses, &mut done);
-            let file = self.chunks[&handle].file;
-            if (copies.length > 0 || copies.strips.latest_label().is_some()) && self.unnamed.is_upload(file) {
+            let file = self.storage.chunks()[&handle].file;
+            if (copies.length > 0 || copies.strips.latest_label().is_some())
+                && self.namespace.unnamed().is_upload(file)
+            {
                 unnamed.insert(file);
             }
         }
@@ -299,28 +180,32 @@ impl Metadata {
             unnamed.into_iter().filter(|file| self.link_into_lost_found(*file, wall_ns).is_ok()).count()
                 as u64;
         done.purged_files = self.purge_freed_files(&freed, wall_ns);
-        done.disabled_lifecycles =
-            self.tree.paths_of(&self.lifecycles.disable_all()).map(|(_, path)| path).collect();
+        let disabled = self.namespace.lifecycles_mut().disable_all();
+        done.disabled_lifecycles = self.namespace.tree().paths_of(&disabled).map(|(_, path)| path).collect();
         done.lost_in_history = self.lost_chunks_outside_live_files();
         for (handle, copies) in chunks {
             let is_deleted =
-                |(store, copy)| self.removals.deletion_epoch(store, copy) == Some(Epoch::DELETED);
+                |(store, copy)| self.storage.removals().deletion_epoch(store, copy) == Some(Epoch::DELETED);
             let strips = copies.latest_strips();
             // The number of replicas that the chunk wanted is not known.
             let is_outdated = losses.may_hide_writes(1)
                 && strips
                     .as_ref()
-                    .is_some_and(|strips| copies.strips.were_replaced(strips.label, self, handle));
+                    .is_some_and(|strips| copies.strips.were_replaced(strips.label, self.storage, handle));
             let is_readable =
                 (!copies.replicas().is_empty() || strips.is_some()) && (!is_outdated || accepts_outdated);
             if copies.all(handle).any(is_deleted) {
                 for (store, copy) in copies.all(handle) {
-                    self.removals.order_deletion(store, copy, Epoch::DELETED);
+                    self.storage.removals_mut().order_deletion(store, copy, Epoch::DELETED);
                 }
             } else if is_readable && self.adopt_unreferenced_chunk(handle, &copies, wall_ns).is_ok() {
                 done.adopted_chunks += 1;
-                done.outdated_files
-                    .extend(self.tree.path_of(self.chunks[&handle].file).filter(|_| is_outdated));
+                done.outdated_files.extend(
+                    self.namespace
+                        .tree()
+                        .path_of(self.storage.chunks()[&handle].file)
+                        .filter(|_| is_outdated),
+                );
             } else {
                 done.unadopted_chunks += 1;
             }
@@ -335,44 +220,30 @@ impl Metadata {
             common::cold::sort(files);
             files.dedup();
         }
-        self.settle_ledger();
+        self.namespace.settle_ledger(*self.step);
         Ok(done)
     }
 
     /// Continues with numbers that were never assigned, and ends everything that was in progress.
     fn begin_generation(&mut self, generation: u16, last_chunk: u64) {
         // Each generation since this state has assigned ids of its own.
-        let begun = u64::from(generation - self.generation);
-        self.generation = generation;
-        self.chunks.skip_handles(last_chunk, begun * IDS_SKIPPED);
-        self.next_file += begun * FILE_IDS_SKIPPED;
+        let begun = u64::from(generation - self.step.generation);
+        self.step.generation = generation;
+        self.storage.chunks_mut().skip_handles(last_chunk, begun * IDS_SKIPPED);
+        self.namespace.reserve_inode_ids(begun * FILE_IDS_SKIPPED);
         let mut members = 0;
         if self.access.has_authority() {
             // Skip member numbers, so that no certificate from the lost masters is valid for another member.
             members = begun as u32 * MEMBER_IDS_SKIPPED;
-            self.access.version += begun * IDS_SKIPPED;
-            self.access.next_client = self.access.next_client.saturating_add(members);
+            self.access.skip_member_ids(members, begun * IDS_SKIPPED);
         }
-        self.stores.begin_generation(generation, members, begun * IDS_SKIPPED);
-        self.stores.keys().for_each(|id| self.removals.confirm_all(*id));
-        self.repairs.begin_generation(begun * IDS_SKIPPED);
+        self.storage.begin_generation(generation, members, begun * IDS_SKIPPED);
         // Forks that were completed after this state hold unique data. Like other unknown chunks, they become
         // files in `LOST_FOUND`.
-        self.snapshots.begin_generation(begun * SNAPSHOT_IDS_SKIPPED);
-        self.retention.begin_generation();
-        self.clones.clear();
-        for holder in self.locks.holders().collect::<Vec<_>>() {
-            self.locks.remove_holder(holder);
-        }
-        // End all directory delegations: the holders may have other directories by now, and use them until
-        // they learn of the end.
-        if !Mutant::DelegationsRecovered.on() {
-            for holder in self.delegation_holders().collect::<Vec<_>>() {
-                self.delegations.remove_holder(holder);
-            }
-        }
-        self.clients.forget_delegation_grants();
-        self.trash.restart_retention(self.clock_ns);
+        self.history.begin_generation(begun * SNAPSHOT_IDS_SKIPPED);
+        self.sharing.end_all_holders();
+        self.journal.clients_mut().forget_delegation_grants();
+        self.namespace.trash_mut().restart_retention(self.step.clock_ns);
     }
 
     /// Gives a chunk the replicas or strips that the stores report.
@@ -384,24 +255,25 @@ impl Metadata {
         done: &mut RecoveryReport,
     ) {
         let accepts_outdated = losses.accepts_outdated;
-        let mut chunk = self.chunks[&handle].clone();
-        let before = self.chunks.holders(&chunk).replicas().to_vec();
-        chunk.replication = self.chunks.coding(handle).map_or(chunk.replication, |coding| coding.replicas);
+        let mut chunk = self.storage.chunks()[&handle].clone();
+        let before = self.storage.chunks().holders(&chunk).replicas().to_vec();
+        chunk.replication =
+            self.storage.chunks().coding(handle).map_or(chunk.replication, |coding| coding.replicas);
         let mut members = copies.current_replicas(chunk.epoch, &before);
         let readable = copies.strips.readable().filter(|_| members.is_empty());
         let may_hide_writes = losses.may_hide_writes(chunk.replication);
         let are_current = readable.as_ref().is_some_and(|strips| {
-            copies.strips.are_current(strips.label, copies.epoch(), self, handle)
-                && !(may_hide_writes && copies.strips.were_replaced(strips.label, self, handle))
+            copies.strips.are_current(strips.label, copies.epoch(), self.storage, handle)
+                && !(may_hide_writes && copies.strips.were_replaced(strips.label, self.storage, handle))
         });
         // If both strips and replicas are outdated, the newer ones win.
         let strips = readable.filter(|strips| {
             are_current || copies.replicas().is_empty() || copies.epoch() < Some(strips.label)
         });
         if strips.is_some() && !are_current {
-            done.outdated_files.extend(self.tree.path_of(chunk.file));
+            done.outdated_files.extend(self.namespace.tree().path_of(chunk.file));
         }
-        self.jobs.remove(&handle);
+        self.storage.jobs_mut().remove(&handle);
         if let Some(strips) = strips.filter(|_| are_current || accepts_outdated) {
             // The lost stores may have had replicas with later writes: after a failed conversion, or after a
             // conversion back to replicas whose completion the strips' stores missed.
@@ -410,14 +282,16 @@ impl Metadata {
             let was_sealed = chunk.sealed;
             // Only report the truncation, and keep the lengths: strips are also shorter if the chunk ends
             // with a hole.
-            let were_longer = self.chunks.coding(handle).map_or(chunk.length, |known| known.length.into());
+            let were_longer =
+                self.storage.chunks().coding(handle).map_or(chunk.length, |known| known.length.into());
             if was_sealed && u64::from(length) < were_longer.min(chunk.length) {
                 done.truncated_files.extend(self.path_if_shortened(handle, length.into()));
             }
-            strips.adopt(self, handle, chunk);
+            strips.adopt(self.storage, *self.step, handle, chunk);
             if !was_sealed {
-                done.maybe_longer_files.extend(self.tree.path_of(self.chunks[&handle].file));
-                self.set_length(handle, length.into(), true);
+                done.maybe_longer_files
+                    .extend(self.namespace.tree().path_of(self.storage.chunks()[&handle].file));
+                self.chunk_ops().set_length(handle, length.into(), true);
             }
             return self.mark_old_copies(handle, copies);
         }
@@ -430,7 +304,7 @@ impl Metadata {
         // follow.
         let mut is_truncated = false;
         if members.is_empty() && has_outdated {
-            done.outdated_files.extend(self.tree.path_of(chunk.file));
+            done.outdated_files.extend(self.namespace.tree().path_of(chunk.file));
             if accepts_outdated {
                 members = copies.replicas();
                 is_truncated = !chunk.sealed;
@@ -438,41 +312,43 @@ impl Metadata {
         }
         done.uncertain_chunks += u64::from(may_hide_writes && self.may_lack_writes(copies, &members));
         // Skip the first epoch, in which a store that lacks the chunk would create it empty.
-        chunk.epoch = Epoch::first(self.generation).next();
+        chunk.epoch = Epoch::first(self.step.generation).next();
         if members.is_empty() {
-            let (gone, here) = before.iter().copied().partition(|member| self.is_declared_lost(*member));
+            let (gone, here) =
+                before.iter().copied().partition(|member| self.storage.is_declared_lost(*member));
             members = here;
             if was_written || members.is_empty() {
-                done.unreadable_files.extend(self.tree.path_of(chunk.file));
+                done.unreadable_files.extend(self.namespace.tree().path_of(chunk.file));
                 members = gone;
             } else {
                 // Nothing was written to the chunk yet, so its stores may create it. If stores are lost,
                 // nobody knows whether that is still so, and the file is listed.
-                chunk.epoch = Epoch::first(self.generation);
-                if self.stores.declared_lost().next().is_some() {
-                    done.unreadable_files.extend(self.tree.path_of(chunk.file));
+                chunk.epoch = Epoch::first(self.step.generation);
+                if self.storage.stores().declared_lost().next().is_some() {
+                    done.unreadable_files.extend(self.namespace.tree().path_of(chunk.file));
                 }
             }
             if members.is_empty() {
-                members = vec![self.stores.placeholder_store(self.generation)];
+                members = vec![self.storage.stores_mut().placeholder_store(self.step.generation)];
             }
         }
         let config = copies.config.as_ref();
         done.moved_chunks += u64::from(config.is_some() && members != before);
         let leads = config.map_or(chunk.primary, |config| config.primary);
         chunk.primary = choose_primary(&members, leads);
-        chunk.replica_set = self.chunks.intern_set(members.clone());
+        chunk.replica_set = self.storage.chunks_mut().intern_set(members.clone());
         let was_sealed = chunk.sealed;
-        self.chunks.put(handle, chunk);
+        self.storage.chunks_mut().put(handle, chunk);
         if is_truncated {
-            self.set_length(handle, copies.length, false);
+            self.chunk_ops().set_length(handle, copies.length, false);
         }
         if let Some(length) = config.and_then(|config| config.sealed).filter(|_| !was_sealed) {
-            done.maybe_longer_files.extend(self.tree.path_of(self.chunks[&handle].file));
-            self.set_length(handle, length, true);
+            done.maybe_longer_files
+                .extend(self.namespace.tree().path_of(self.storage.chunks()[&handle].file));
+            self.chunk_ops().set_length(handle, length, true);
         }
         let sealed = config.and_then(|config| config.sealed);
-        if let Some(length) = sealed.filter(|length| *length < self.chunks[&handle].length) {
+        if let Some(length) = sealed.filter(|length| *length < self.storage.chunks()[&handle].length) {
             done.truncated_files.extend(self.path_if_shortened(handle, length));
             self.repeat_truncation(handle, length);
         }
@@ -481,50 +357,50 @@ impl Metadata {
 
     /// The path of a chunk's file, if that uses more than `length` bytes of the chunk.
     fn path_if_shortened(&self, handle: ChunkHandle, length: u64) -> Option<Vec<u8>> {
-        self.part_of(handle).filter(|part| part.length > length)?;
-        self.tree.path_of(self.chunks[&handle].file)
+        self.contents().part_of(handle).filter(|part| part.length > length)?;
+        self.namespace.tree().path_of(self.storage.chunks()[&handle].file)
     }
 
     /// Shortens a chunk as the lost masters did, since its stores discard the rest. If other chunks follow, a
     /// hole keeps them at their offsets.
     fn repeat_truncation(&mut self, handle: ChunkHandle, length: u64) {
-        let file = self.chunks[&handle].file;
-        let parts = self.tree.file(file).map_or(vec![], |body| body.parts().to_vec());
+        let file = self.storage.chunks()[&handle].file;
+        let parts = self.namespace.tree().file(file).map_or(vec![], |body| body.parts().to_vec());
         let Some(at) = parts.iter().position(|part| part.handle == handle) else { return };
-        self.chunks.change(handle, |chunk| chunk.length = length);
+        self.storage.chunks_mut().change(handle, |chunk| chunk.length = length);
         if parts[at].length <= length {
             return;
         }
-        let mut inode = self.tree.inodes()[&file].clone();
+        let mut inode = self.namespace.tree().inodes()[&file].clone();
         let body = inode.file_mut();
         body.truncate_parts(at + 1, Some(length));
         if at + 1 < parts.len() {
             body.push(ChunkHandle::HOLE, parts[at].length - length);
             parts[at + 1..].iter().for_each(|part| body.push(part.handle, part.length));
         }
-        self.tree.put_file(file, inode);
+        self.namespace.tree_mut().put_file(file, inode);
     }
 
     /// Marks each reported copy or strip as an old copy, unless the recovered chunk uses it.
     fn mark_old_copies(&mut self, handle: ChunkHandle, copies: &ReportedCopies) {
-        let used = self.chunks.copies(handle);
-        let is_lost = self.is_lost(handle);
+        let used = self.storage.chunks().copies(handle);
+        let is_lost = self.storage.is_lost(handle);
         for (store, copy) in copies.all(handle) {
             let is_used = used.contains(&(store, copy));
             if is_used {
-                self.removals.forget_old_copy(copy, store)
+                self.storage.removals_mut().forget_old_copy(copy, store)
             } else {
-                self.removals.add_old_copy(copy, store)
+                self.storage.removals_mut().add_old_copy(copy, store)
             }
             if is_used || is_lost {
                 // The old copies of a lost chunk are all that is left of it.
-                self.removals.cancel_deletion(store, copy);
+                self.storage.removals_mut().cancel_deletion(store, copy);
             }
         }
-        if self.chunks[&handle].code().is_some() {
-            self.discard_old_copies(handle);
+        if self.storage.chunks()[&handle].code().is_some() {
+            self.storage.discard_old_copies(*self.step, handle);
         } else if !is_lost && copies.strips.latest_label().is_some() {
-            self.jobs.insert(handle, CodingJob::Settling { label: None });
+            self.storage.jobs_mut().insert(handle, CodingJob::Settling { label: None });
         }
     }
 
@@ -532,35 +408,41 @@ impl Metadata {
     /// and continued in an epoch of which no record is left.
     fn may_lack_writes(&self, copies: &ReportedCopies, members: &[StoreId]) -> bool {
         let mut others = copies.config.iter().flat_map(|config| &config.members);
-        members.len() == 1 && others.any(|member| self.is_declared_lost(*member))
+        members.len() == 1 && others.any(|member| self.storage.is_declared_lost(*member))
     }
 
     /// Carries out a change in the recovered state.
     fn mutate_in_recovery(&mut self, mutation: &Mutation, wall_ns: i64) -> MasterReply {
-        let command = Command::Rules { number: self.rules.0 };
-        self.mutate(&LogCommand { log_time_ns: self.clock_ns, wall_ns, salt: 0, command }, mutation, None)
+        let command = Command::Rules { number: self.step.rules.0 };
+        let entry = LogCommand { log_time_ns: self.step.clock_ns, wall_ns, salt: 0, command };
+        self.mutations().mutate(&entry, mutation, None)
     }
 
     /// Moves all uploads with parts to `LOST_FOUND`. Their parts may be the only copy of an object that was
     /// completed since, and gateways delete old uploads.
     fn rescue_uploads(&mut self, wall_ns: i64) -> Vec<RescuedUpload> {
-        let of_buckets = self.tree.dentries().iter().filter(|dentry| dentry.name == UPLOADS.as_bytes());
+        let of_buckets =
+            self.namespace.tree().dentries().iter().filter(|dentry| dentry.name == UPLOADS.as_bytes());
         let of_buckets: Vec<_> = of_buckets.map(|dentry| (dentry.directory, dentry.child)).collect();
         let mut found = vec![];
         for (bucket, uploads) in of_buckets {
             // A bucket in the trash has no path, but it may have been restored since.
-            let path = self.tree.path_of(bucket).unwrap_or_else(|| inode_path(bucket));
+            let path = self.namespace.tree().path_of(bucket).unwrap_or_else(|| inode_path(bucket));
             let path = path.strip_suffix(b"/").unwrap_or(&path);
-            let with_parts =
-                self.tree.entries(uploads).filter(|(id, _)| self.tree.entries(*id).next().is_some());
+            let with_parts = self
+                .namespace
+                .tree()
+                .entries(uploads)
+                .filter(|(id, _)| self.namespace.tree().entries(*id).next().is_some());
             for (id, name) in with_parts.map(|(id, name)| (id, name.to_vec())).collect::<Vec<_>>() {
-                let mut xattrs = self.tree.extras().get(&id).into_iter().flat_map(|extra| &extra.xattrs);
+                let mut xattrs =
+                    self.namespace.tree().extras().get(&id).into_iter().flat_map(|extra| &extra.xattrs);
                 let key = xattrs.find(|(name, _)| name == UPLOAD_KEY_XATTR).map(|(_, key)| &key[..]);
                 let object = [path, key.unwrap_or_default()].join(&b'/');
                 let to = format!("{LOST_FOUND}/upload-{id}").into_bytes();
                 let rename =
                     Mutation::Rename { from: entry_path(uploads, &name), to: to.clone(), replace: false };
-                let is_moved = self.parent_of(&to, true, wall_ns).is_ok()
+                let is_moved = self.namespace.parent_of(*self.step, &to, true, wall_ns).is_ok()
                     && !matches!(self.mutate_in_recovery(&rename, wall_ns), MasterReply::Refused { .. });
                 let parts = if is_moved { to } else { [path, UPLOADS.as_bytes(), &name].join(&b'/') };
                 found.push(RescuedUpload { object_path: object, parts_dir: parts });
@@ -571,7 +453,7 @@ impl Metadata {
 
     fn link_into_lost_found(&mut self, file: FileId, wall_ns: i64) -> Answer<()> {
         let to = format!("{LOST_FOUND}/{file}").into_bytes();
-        self.parent_of(&to, true, wall_ns)?;
+        self.namespace.parent_of(*self.step, &to, true, wall_ns)?;
         match self.mutate_in_recovery(&Mutation::Link { from: inode_path(file), to }, wall_ns) {
             MasterReply::Refused { code, about, .. } => Err(Refusal::new(code, about)),
             _ => Ok(()),
@@ -599,8 +481,8 @@ impl Metadata {
             MasterReply::Refused { code, about, .. } => return Err(Refusal::new(code, about)),
             other => panic!("unexpected reply to `Create`: {other:?}"),
         };
-        let want = self.stamp_of(&self.tree, file).replication.unwrap_or(1);
-        let epoch = Epoch::first(self.generation).next();
+        let want = self.namespace.stamp_of(self.namespace.tree(), file).replication.unwrap_or(1);
+        let epoch = Epoch::first(self.step.generation).next();
         let members = copies.replicas();
         let mut chunk = Chunk {
             epoch,
@@ -615,24 +497,54 @@ impl Metadata {
         let sealed = match copies.latest_strips() {
             Some(strips) => {
                 let length = strips.length.into();
-                strips.adopt(self, handle, chunk);
+                strips.adopt(self.storage, *self.step, handle, chunk);
                 Some(length)
             }
             None => {
                 let config = copies.config.as_ref().expect("it has replicas");
                 chunk.primary = choose_primary(&members, config.primary);
-                chunk.replica_set = self.chunks.intern_set(members);
-                self.chunks.put(handle, chunk);
+                chunk.replica_set = self.storage.chunks_mut().intern_set(members);
+                self.storage.chunks_mut().put(handle, chunk);
                 config.sealed
             }
         };
-        self.push_part(file, handle, copies.length);
+        self.namespace.push_part(*self.step, file, handle, copies.length);
         if let Some(length) = sealed {
-            self.set_length(handle, length, true);
+            self.chunk_ops().set_length(handle, length, true);
         }
         if copies.strips.latest_label().is_some() {
             self.mark_old_copies(handle, copies);
         }
         Ok(())
+    }
+
+    fn contents(&self) -> Contents<'_> {
+        let Self { namespace, storage, history, step, .. } = self;
+        Contents { namespace, storage, history, step: **step }
+    }
+
+    fn chunk_ops(&mut self) -> ChunkOps<'_> {
+        let Self { namespace, storage, history, step, .. } = self;
+        ChunkOps { namespace, storage, history, step: **step }
+    }
+
+    fn snapshot_ops(&mut self) -> SnapshotOps<'_> {
+        let Self { namespace, storage, history, step, .. } = self;
+        SnapshotOps { namespace, storage, history, step: **step }
+    }
+
+    fn expiry_ops(&mut self) -> ExpiryOps<'_> {
+        let Self { namespace, storage, history, access, step, .. } = self;
+        ExpiryOps { namespace, storage, history, access, step: **step }
+    }
+
+    fn member_ops(&mut self) -> MemberOps<'_> {
+        let Self { namespace, storage, history, access, step, .. } = self;
+        MemberOps { namespace, storage, history, access, step: **step }
+    }
+
+    fn mutations(&mut self) -> Mutations<'_> {
+        let Self { namespace, storage, history, sharing, access, step, .. } = self;
+        Mutations { namespace, storage, history, sharing, access, step: **step }
     }
 }

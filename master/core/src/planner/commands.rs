@@ -12,8 +12,8 @@ impl Step {
     /// The state machine would refuse the command now. Checking here keeps refused entries out of the log.
     pub fn command(self, state: &Metadata, handle: ChunkHandle, flaw: Flaw) -> Result<Command, BlockReason> {
         if let (Flaw::Unbalanced, Step::Copy { target, replaces: Some(from) }) = (flaw, &self)
-            && !state.rules.has(Feature::Planner)
-            && target_v13(state, handle, *from) != Some(*target)
+            && !state.has(Feature::Planner)
+            && target_v13(state.contents(), handle, *from) != Some(*target)
         {
             // The chunk would go to a store that is no emptier, and move on for ever.
             return Err(BlockReason::NoSpace);
@@ -25,18 +25,18 @@ impl Step {
     }
 
     fn checked_command(self, state: &Metadata, handle: ChunkHandle) -> Answer<Command> {
-        let epoch = state.chunks.find(handle)?.epoch;
+        let epoch = state.storage().chunks().find(handle)?.epoch;
         Ok(match self {
             Step::Remove(remove) => Command::Reconfigure { handle, epoch, remove, primary: None },
             Step::DiscardOldCopies => Command::Reconfigure { handle, epoch, remove: vec![], primary: None },
             Step::MakePrimary(store) => {
                 Command::Reconfigure { handle, epoch, remove: vec![], primary: Some(store) }
             }
-            Step::Copy { replaces, .. } if !state.rules.has(Feature::Planner) => {
-                copy_v13(state, handle, replaces)?
+            Step::Copy { replaces, .. } if !state.has(Feature::Planner) => {
+                copy_v13(state.contents(), handle, replaces)?
             }
             Step::Copy { target, replaces } => {
-                state.may_copy(handle, epoch, target, replaces)?;
+                state.storage().may_copy(state.step(), handle, epoch, target, replaces)?;
                 Command::Copy { handle, epoch, target, replaces }
             }
             Step::Rebuild { position, target } => {

@@ -9,8 +9,8 @@
 use super::targets::{CandidateStores, Purpose, REBUILDS_PER_STORE_MAX};
 use super::view::{Fit, Store};
 use super::{BlockReason, ChunkPlanner, Planner, Step};
-use crate::chunks::placement::racks::strips_per_rack_max;
-use crate::stores::fullness::FillLimit;
+use crate::state::storage::placement::racks::strips_per_rack_max;
+use crate::state::storage::stores::fullness::FillLimit;
 use common::limits::MIN_REPLICAS;
 use common::{ChunkHandle, ErasureCode, Mutant, StoreId};
 
@@ -92,7 +92,7 @@ pub(super) fn choose_replica_stores(
     case: ChunkPlanner,
     fill: FillLimit,
 ) -> Result<Vec<StoreId>, StoreShortage> {
-    let coding = case.state.chunks.coding(case.handle).expect("it is coded");
+    let coding = case.state.storage().chunks().coding(case.handle).expect("it is coded");
     // Replicas that the chunk has never had must not make a store nearly full. The planner adds them later.
     let want = if fill == FillLimit::Uncrowded {
         coding.replicas.into()

@@ -2,7 +2,7 @@
 
 use super::view::Store;
 use crate::ChunkStores;
-use crate::chunks::placement::racks::copies_per_rack_max;
+use crate::state::storage::placement::racks::copies_per_rack_max;
 use common::erasure::STRIPS_MAX;
 use std::cmp::Reverse;
 

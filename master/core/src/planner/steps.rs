@@ -4,14 +4,14 @@
 use super::targets::Purpose;
 use super::{BlockReason, ChunkPlanner, Flaw, Step, forms};
 use crate::ChunkStores;
-use crate::stores::fullness::FillLimit;
+use crate::state::storage::stores::fullness::FillLimit;
 use common::{Code, StoreId};
 use std::cmp::Reverse;
 
 impl ChunkPlanner<'_> {
     pub(super) fn step(self, flaw: Flaw, salt: u64) -> Result<Step, BlockReason> {
         let is_coded = matches!(self.holders, ChunkStores::Strips { .. });
-        if self.state.is_lost(self.handle) {
+        if self.state.storage().is_lost(self.handle) {
             return Err(BlockReason::Refused(Code::Lost));
         }
         if self.holders.redundancy(|id| self.stores[id].is_up) == 0 {
@@ -20,7 +20,9 @@ impl ChunkPlanner<'_> {
         // An urgent repair of replicas cancels a running conversion. All other steps wait for the chunk's
         // job.
         let yields = is_coded || flaw >= Flaw::Crowded;
-        if self.state.repair(self.handle).is_some() || yields && self.state.jobs.contains_key(&self.handle) {
+        if self.state.storage().repair(self.handle).is_some()
+            || yields && self.state.storage().jobs().contains_key(&self.handle)
+        {
             return Err(BlockReason::InProgress);
         }
         let is_drained = |id| self.stores[id].is_drained;
@@ -62,7 +64,7 @@ impl ChunkPlanner<'_> {
     fn repair_replicas(self, salt: u64) -> Result<Step, BlockReason> {
         let dead: Vec<StoreId> = self.members().filter(|id| self.stores[*id].is_dead).collect();
         if !dead.is_empty() {
-            return match self.state.may_remove_replicas(self.handle, &dead) {
+            return match self.state.storage().may_remove_replicas(self.state.step(), self.handle, &dead) {
                 Ok(()) => Ok(Step::Remove(dead)),
                 Err(_) => self.repair_frozen(salt),
             };
@@ -78,7 +80,7 @@ impl ChunkPlanner<'_> {
         }
         // A store with an old copy has the least to copy, so wait for it if it may return soon.
         let may_return = |id: &StoreId| !self.stores[*id].is_up && !self.stores[*id].is_dead;
-        if self.state.removals.old_copies_of(self.handle).iter().any(may_return) {
+        if self.state.storage().removals().old_copies_of(self.handle).iter().any(may_return) {
             return Err(BlockReason::OldCopyDown);
         }
         self.add_replica(salt)
@@ -87,7 +89,7 @@ impl ChunkPlanner<'_> {
     /// Repairs a chunk with too few live replicas to remove the dead ones: copies a live replica, which has
     /// every acknowledged write, to replace a dead one.
     fn repair_frozen(self, salt: u64) -> Result<Step, BlockReason> {
-        if !self.state.is_frozen(self.chunk) {
+        if !self.state.storage().is_frozen(self.state.step(), self.chunk) {
             return Err(BlockReason::Refused(Code::Frozen));
         }
         if !self.stores[self.chunk.primary].is_up {

@@ -3,7 +3,7 @@
 
 use super::{BlockReason, Plan, Planner};
 use crate::ChunkStores;
-use crate::chunks::index::ReplicaSetKey;
+use crate::state::storage::chunks::index::ReplicaSetKey;
 use common::limits::MIN_REPLICAS;
 use common::{Code, ServerId, StoreId};
 use std::collections::BTreeSet;
@@ -32,17 +32,23 @@ impl Planner<'_> {
         let is_own = |id: StoreId| stores[id].server == server;
         let stays = |id: StoreId| !is_own(id) && is_reliable(id);
         let servers_of = |is_meant: &dyn Fn(StoreId) -> bool| -> BTreeSet<ServerId> {
-            state.stores.in_use().filter(|(id, _)| is_meant(*id)).map(|(_, store)| store.server).collect()
+            state
+                .storage()
+                .stores()
+                .in_use()
+                .filter(|(id, _)| is_meant(*id))
+                .map(|(_, store)| store.server)
+                .collect()
         };
         let others = servers_of(&|id| !is_own(id));
         let staying = servers_of(&stays);
-        let takes_new_chunks = state.stores.in_use().any(|(id, _)| is_own(id));
+        let takes_new_chunks = state.storage().stores().in_use().any(|(id, _)| is_own(id));
         let mut impact = StopImpact::default();
         if takes_new_chunks && staying.len() < MIN_REPLICAS.min(others.len()) {
             impact.awaited_servers = &others - &staying;
         }
-        for (set, chunks) in state.chunks.index().counts() {
-            let holders = state.chunks.holders_of(set);
+        for (set, chunks) in state.storage().chunks().index().counts() {
+            let holders = state.storage().chunks().holders_of(set);
             let Some(own) = holders.stores().iter().find(|id| is_own(**id)) else { continue };
             impact.chunks += chunks;
             let left = holders.redundancy(stays);

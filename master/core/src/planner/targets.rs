@@ -7,8 +7,8 @@ use super::spread::{Crowding, Spread};
 use super::view::{Fit, REBALANCE_GAP_PPM, SIMILAR_USAGE_PPM, Store};
 use super::{BlockReason, ChunkPlanner, Step};
 use crate::ChunkStores;
-use crate::chunks::placement::tie_breaker;
-use crate::stores::fullness::FillLimit;
+use crate::state::storage::placement::tie_breaker;
+use crate::state::storage::stores::fullness::FillLimit;
 use common::limits::{COPIES_FROM_STORE_MAX, COPIES_TO_STORE_MAX, MIN_REPLICAS};
 use common::{Code, Mutant, StoreId};
 use std::cmp::Reverse;
@@ -135,7 +135,9 @@ impl<'a> TargetSearch<'a> {
         let before =
             Spreads::new(|counts| case.spread(case.members().filter(|id| counts(&case.stores[*id]))));
         let (salt, old_copies) = match case.holders {
-            ChunkStores::Replicas { .. } => (salt, case.state.removals.old_copies_of(case.handle)),
+            ChunkStores::Replicas { .. } => {
+                (salt, case.state.storage().removals().old_copies_of(case.handle))
+            }
             ChunkStores::Strips { .. } => (case.chunk.replica_set.into(), vec![]),
         };
         TargetSearch {
@@ -192,8 +194,8 @@ impl<'a> TargetSearch<'a> {
             let is_better = |rank: TargetRank| self.best.is_none_or(|(best, ..)| rank < best);
             // The scatter width is costly to look up, and can only make the rank worse.
             if is_better(rank) {
-                rank.widens_scatter =
-                    !self.is_coded() && others.iter().any(|other| case.state.widens_scatter(*other, id));
+                rank.widens_scatter = !self.is_coded()
+                    && others.iter().any(|other| case.state.storage().widens_scatter(*other, id));
                 if is_better(rank) {
                     self.best = Some((rank, id, leaves));
                 }

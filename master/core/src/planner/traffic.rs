@@ -86,8 +86,9 @@ impl Traffic {
 
     /// Records the transfer that has just begun for a chunk, and returns it. `None` if there is no new one.
     pub(super) fn observe_chunk(&mut self, state: &Metadata, handle: ChunkHandle) -> Option<Transfer> {
-        let attempt = state.repair(handle).map(|repair| of_attempt(state, handle, repair));
-        let (key, transfer) = attempt.or_else(|| of_job(state, handle, state.jobs.get(&handle)?))?;
+        let attempt = state.storage().repair(handle).map(|repair| of_attempt(state, handle, repair));
+        let (key, transfer) =
+            attempt.or_else(|| of_job(state, handle, state.storage().jobs().get(&handle)?))?;
         self.record(state, key, transfer.clone()).then_some(transfer)
     }
 
@@ -131,23 +132,24 @@ impl Traffic {
 }
 
 fn reported_use(state: &Metadata, store: StoreId) -> u64 {
-    state.store(store).map_or(0, |record| record.register.used)
+    state.storage().store(store).map_or(0, |record| record.register.used)
 }
 
 fn transfers(state: &Metadata) -> BTreeMap<TransferKey, Transfer> {
-    let attempts = state.repairs().map(|(handle, repair)| of_attempt(state, handle, repair));
-    let jobs = state.jobs.iter().filter_map(|(handle, job)| of_job(state, *handle, job));
+    let attempts = state.storage().repairs().map(|(handle, repair)| of_attempt(state, handle, repair));
+    let jobs = state.storage().jobs().iter().filter_map(|(handle, job)| of_job(state, *handle, job));
     attempts.chain(jobs).collect()
 }
 
 pub(super) fn bytes_per_store(state: &Metadata, handle: ChunkHandle, chunk: &Chunk) -> u64 {
-    let coded = chunk.code().and_then(|code| Some(code.strip_bytes(state.chunks.coding(handle)?.length)));
+    let coded =
+        chunk.code().and_then(|code| Some(code.strip_bytes(state.storage().chunks().coding(handle)?.length)));
     coded.map_or(chunk.length, u64::from)
 }
 
 fn of_attempt(state: &Metadata, handle: ChunkHandle, repair: RepairAttempt) -> (TransferKey, Transfer) {
-    let bytes = state.chunks[&handle].length;
-    let from = state.repairs.tables().moves.get(&handle).map(|from| outflow(*from, bytes));
+    let bytes = state.storage().chunks()[&handle].length;
+    let from = state.storage().attempts().tables().moves.get(&handle).map(|from| outflow(*from, bytes));
     let transfer = from.into_iter().chain([inflow(repair.target, bytes)]);
     (TransferKey { handle, epoch: repair.epoch, attempt: repair.attempt }, transfer.collect())
 }
@@ -162,14 +164,15 @@ fn of_job(state: &Metadata, handle: ChunkHandle, job: &CodingJob) -> Option<(Tra
 }
 
 fn job_transfer(state: &Metadata, handle: ChunkHandle, plan: &JobPlan) -> Transfer {
-    let chunk = &state.chunks[&handle];
-    let stores = state.chunks.holders(chunk).stores();
+    let storage = state.storage();
+    let chunk = &storage.chunks()[&handle];
+    let stores = storage.chunks().holders(chunk).stores();
     let each = bytes_per_store(state, handle, chunk);
     let (left, built) = match *plan {
         JobPlan::Encode { code, .. } => (stores, code.strip_bytes(chunk.length as u32).into()),
         JobPlan::Rebuild { position, .. } => (&stores[position.into()..=position.into()], each),
         JobPlan::Decode { .. } => {
-            (stores, state.chunks.coding(handle).map_or(0, |coding| coding.length.into()))
+            (stores, storage.chunks().coding(handle).map_or(0, |coding| coding.length.into()))
         }
     };
     let targets = plan.targets(handle).into_iter().map(|(store, _)| inflow(store, built));

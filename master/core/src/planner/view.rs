@@ -1,8 +1,8 @@
 //! The stores as the planner sees them: the state, what only the leader knows, and the moves in progress.
 
 use super::traffic::Traffic;
-use crate::stores::fullness::{FULL_PPM, FillLimit, used_ppm};
-use crate::stores::labels::allows;
+use crate::state::storage::stores::fullness::{FULL_PPM, FillLimit, used_ppm};
+use crate::state::storage::stores::labels::allows;
 use crate::{CodingJob, JobPlan, Metadata};
 use common::{ChunkHandle, Feature, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -188,11 +188,12 @@ impl std::ops::Index<StoreId> for StoreView {
 impl StoreView {
     /// The cost is linear in the number of stores, and of attempts and jobs in progress.
     pub fn new(state: &Metadata, known: &KnownStores, traffic: &Traffic) -> StoreView {
+        let storage = state.storage();
         let flows = traffic.by_store();
         let mut numbers = BTreeMap::new();
         let mut racks = Vec::<Rack>::new();
         let mut stores = BTreeMap::new();
-        for (id, record) in state.all_stores() {
+        for (id, record) in storage.all_stores() {
             let name = &record.register.rack;
             let used = record.register.used;
             let rack = *numbers.entry(name).or_insert_with(|| {
@@ -201,21 +202,21 @@ impl StoreView {
             });
             let flow = flows.get(&id).copied().unwrap_or_default();
             let is_up = record.session().is_some();
-            let is_lost = state.is_declared_lost(id);
+            let is_lost = storage.is_declared_lost(id);
             let unreported = traffic.unreported(id);
             let store = Store {
                 server: record.server,
                 rack: rack as u32,
-                label_group: racks[rack].group_index(state.stores.label(id)),
+                label_group: racks[rack].group_index(storage.stores().label(id)),
                 is_up,
                 is_suspected: record.suspected,
-                is_drained: state.stores.is_drained(id),
+                is_drained: storage.stores().is_drained(id),
                 is_lost,
                 // A store that counted as dead may have registered since.
                 is_dead: is_lost || !is_up && known.dead.contains(&id),
                 is_long_dead: is_lost || !is_up && known.long_dead.contains(&id),
                 supports_strips: known.strip_capable.contains(&id),
-                recent_chunks: record.recent_chunks(state.clock_ns),
+                recent_chunks: record.recent_chunks(state.clock_ns()),
                 capacity: record.register.capacity,
                 used,
                 used_as_source: used.saturating_sub(unreported.outgoing),
@@ -238,20 +239,21 @@ impl StoreView {
             mean_used_ppm: shares(Store::is_in_service).sum::<u64>() / in_service,
             stores: stores.into_iter().collect(),
             racks,
-            can_swap_replica: state.rules.has(Feature::Planner),
+            can_swap_replica: state.has(Feature::Planner),
             paused_rebuilds: known.paused_rebuilds.clone(),
             damaged_chunks: known.damaged_chunks.clone(),
             now_wall_ns: known.now_wall_ns,
-            table_version: state.stores.tables().version,
+            table_version: storage.stores().tables().version,
         };
-        state.repairs().for_each(|(handle, repair)| view.count_copy(state, handle, repair.target));
-        state.jobs.values().for_each(|job| view.count_job(job));
+        storage.repairs().for_each(|(handle, repair)| view.count_copy(state, handle, repair.target));
+        storage.jobs().values().for_each(|job| view.count_job(job));
         view
     }
 
     /// Adds the transfer that has just begun for a chunk, if any, to this view and to the traffic from which
     /// it was made. Transfers that have ended meanwhile still count, so stores can only seem too busy.
     pub(crate) fn add_transfer(&mut self, state: &Metadata, traffic: &mut Traffic, handle: ChunkHandle) {
+        let storage = state.storage();
         let Some(transfer) = traffic.observe_chunk(state, handle) else { return };
         for (id, flow) in transfer {
             self.change(id, |store| {
@@ -259,18 +261,18 @@ impl StoreView {
                 store.used_as_target = store.used_as_target.saturating_add(flow.incoming);
                 store.used_max = store.used_max.saturating_add(flow.incoming);
                 store.recent_chunks =
-                    state.store(id).map_or(0, |record| record.recent_chunks(state.clock_ns));
+                    storage.store(id).map_or(0, |record| record.recent_chunks(state.clock_ns()));
             });
         }
-        match state.repair(handle) {
+        match storage.repair(handle) {
             Some(repair) => self.count_copy(state, handle, repair.target),
-            None => self.count_job(&state.jobs[&handle]),
+            None => self.count_job(&storage.jobs()[&handle]),
         }
     }
 
     fn count_copy(&mut self, state: &Metadata, handle: ChunkHandle, target: StoreId) {
         self.change(target, |store| store.incoming_copies += 1);
-        self.change(state.chunks[&handle].primary, |store| store.outgoing_copies += 1);
+        self.change(state.storage().chunks()[&handle].primary, |store| store.outgoing_copies += 1);
     }
 
     fn count_job(&mut self, job: &CodingJob) {
@@ -299,7 +301,7 @@ impl StoreView {
 
     /// Whether no store has come, gone or become suspected since this was made.
     pub fn is_current(&self, state: &Metadata) -> bool {
-        self.table_version == state.stores.tables().version
+        self.table_version == state.storage().stores().tables().version
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = (StoreId, &Store)> {

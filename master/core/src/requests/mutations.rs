@@ -2,8 +2,12 @@
 //! compiles.
 
 use super::{Answerer, Confinement, Description, FileUse, PathUse};
-use crate::requests::keys::{keys_of_deletions, keys_of_put};
-use crate::{Metadata, Need};
+use crate::Need;
+use crate::requests::keys::{UsedKey, keys_of_deletions, keys_of_put};
+use crate::views::limits::objects::limit_object_change;
+use crate::views::limits::{
+    limit_add_chunk, limit_delegation, limit_kept_orphans, limit_publish, limit_unclaim, limit_write_reports,
+};
 use common::fence::is_holder_fence;
 use common::limits::{CLAIM_RANGES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use common::wire::client_master::snapshots::{SnapshotChange, is_snapshot_of_mirror};
@@ -103,7 +107,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .path(path, PathUse::Creates)
             .parents(*parents)
             .file(*file, FileUse::ChangesUncached)
-            .limited(Confinement::Mutation(Metadata::limit_publish))
+            .limited(Confinement::Mutation(limit_publish))
             .invalidates(|places| places.add_other_names()),
         Mutation::Symlink { path, target, parents, .. } => {
             for_writers().path(path, PathUse::Creates).parents(*parents).max_len(target, PATH_BYTES_MAX)
@@ -153,8 +157,8 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 .max_len(&put.key, KEY_BYTES_MAX)
                 .max_len(name, KEY_BYTES_MAX)
                 .invalid_if(left_out > LEFT_OUT_MAX, "at most 2000 parts can be left out")
-                .limited(Confinement::Mutation(Metadata::limit_object_change))
-                .conflicts(|state, _| state.conflict_of_keys(&put.bucket, keys_of_put(put)))
+                .limited(Confinement::Mutation(limit_object_change))
+                .conflicts(|conflicts, _| conflicts.conflict_of_keys(&put.bucket, keys_of_put(put)))
                 .invalidates(|places| places.add_keys(&put.bucket, keys_of_put(put)))
         }
         Mutation::DeleteObjects(request) => {
@@ -166,8 +170,10 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 .max_len(&request.bucket.path, PATH_BYTES_MAX)
                 .invalid_if(request.deletions.len() > DELETIONS_MAX, "at most 250 deletions")
                 .also_on_full_disk()
-                .limited(Confinement::Mutation(Metadata::limit_object_change))
-                .conflicts(|state, _| state.conflict_of_keys(&request.bucket, keys_of_deletions(request)))
+                .limited(Confinement::Mutation(limit_object_change))
+                .conflicts(|conflicts, _| {
+                    conflicts.conflict_of_keys(&request.bucket, keys_of_deletions(request))
+                })
                 .invalidates(|places| places.add_keys(&request.bucket, keys_of_deletions(request)))
         }
         Mutation::SetLifecycle(SetLifecycle { bucket, rules, .. }) => {
@@ -177,14 +183,16 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 .event(true)
                 .max_len(&bucket.path, PATH_BYTES_MAX)
                 .invalid_if(is_large, "at most 1000 rules with 48 KiB")
-                .limited(Confinement::Mutation(Metadata::limit_object_change))
-                .conflicts(|state, _| state.conflict_of_keys(bucket, [(vec![], PathUse::LooksUp)]));
+                .limited(Confinement::Mutation(limit_object_change))
+                .conflicts(|conflicts, _| {
+                    conflicts.conflict_of_keys(bucket, [UsedKey { names: vec![], how: PathUse::LooksUp }])
+                });
             if rules.is_empty() { any.also_on_full_disk() } else { any }
         }
 
         // The data of files. The chunks that `Empty` and `Punch` name only count if they belong to the file.
         Mutation::AddChunk { file, near, .. } => {
-            writes_file(file).check_near(near).limited(Confinement::Mutation(Metadata::limit_add_chunk))
+            writes_file(file).check_near(near).limited(Confinement::Mutation(limit_add_chunk))
         }
         Mutation::AddHole { file, .. } => writes_file(file),
         Mutation::FillHole { file, near, .. } => writes_file(file).check_near(near),
@@ -206,12 +214,12 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .iter()
             .fold(for_writers(), |all, report| all.file(report.file, FileUse::Writes))
             .invalid_if(files.len() > REPORT_FILES_MAX, "at most 1000 files")
-            .limited(Confinement::Mutation(Metadata::limit_write_reports))
+            .limited(Confinement::Mutation(limit_write_reports))
             .also_on_full_disk()
             .without_target(),
         Mutation::KeepOrphans { files } => for_readers()
             .invalid_if(files.len() > ORPHANS_MAX, "at most 1000 files")
-            .limited(Confinement::Mutation(Metadata::limit_kept_orphans))
+            .limited(Confinement::Mutation(limit_kept_orphans))
             .invalidates(|places| places.add_orphans(files))
             .also_on_full_disk(),
         // Limited clients may not clone; they copy the data instead.
@@ -235,7 +243,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 keep.len() > CLAIM_RANGES_MAX || !keep.is_sound(),
                 "keep: at most 1024 ranges, in order, none touching another",
             )
-            .limited(Confinement::Mutation(Metadata::limit_unclaim))
+            .limited(Confinement::Mutation(limit_unclaim))
             .also_on_full_disk(),
         Mutation::EndLocks { .. } | Mutation::EndClient => for_readers().also_on_full_disk(),
         Mutation::Fence { last } => for_writers()
@@ -246,9 +254,8 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
 
         // Delegation requests are checked against the sender's delegations when they are applied.
         Mutation::Delegation(request) => {
-            let any = for_writers()
-                .requires(Feature::Delegations)
-                .limited(Confinement::Mutation(Metadata::limit_delegation));
+            let any =
+                for_writers().requires(Feature::Delegations).limited(Confinement::Mutation(limit_delegation));
             match request {
                 DelegationRequest::Begin { .. } | DelegationRequest::Reserve { .. } => any,
                 DelegationRequest::Delegate { directory, .. } => {
@@ -288,7 +295,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 SnapshotChange::Schedule(_) => any.event(true),
                 SnapshotChange::Mirrors { state: new, adoption, event } => any
                     .event(event.is_some() || adoption.as_ref().is_some_and(|adoption| adoption.replaces))
-                    .conflicts(|state, _| state.conflict_of_mirrors(path, new)),
+                    .conflicts(|conflicts, _| conflicts.conflict_of_mirrors(path, new)),
                 SnapshotChange::Inherit { .. } => any.requires(Feature::GuardedTransfers),
             }
         }

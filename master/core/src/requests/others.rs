@@ -3,7 +3,9 @@
 
 use super::Answerer::{LongPoll, Process, State, StateAfterRecall};
 use super::{Answerer, Confinement, Description, FileUse, PathUse, describe_mutation};
-use crate::{Metadata, Need};
+use crate::Need;
+use crate::views::limits::objects::limit_object_request;
+use crate::views::limits::{limit_orphans, limit_silence_report};
 use common::Feature;
 use common::wire::access::AccessRequest;
 use common::wire::client_master::MasterRequest;
@@ -67,17 +69,17 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         // Objects. The `objects` module checks each key against the limits of both the client and the S3 key.
         MasterRequest::ListObjects(request) | MasterRequest::ListObjectsPlus(request) => {
             for_readers(StateAfterRecall)
-                .limited(Confinement::Request(Metadata::limit_object_request))
-                .conflicts(|state, _| state.conflict_of_listing(request))
+                .limited(Confinement::Request(limit_object_request))
+                .conflicts(|conflicts, _| conflicts.conflict_of_listing(request))
         }
         MasterRequest::BucketsWithUploads { .. } | MasterRequest::Lifecycle(_) => {
-            for_readers(State).limited(Confinement::Request(Metadata::limit_object_request))
+            for_readers(State).limited(Confinement::Request(limit_object_request))
         }
         MasterRequest::StatObject(request) => {
             let need = if request.to_write { Need::Write } else { Need::Read };
             Description { needed_right: need, ..for_readers(StateAfterRecall) }
-                .limited(Confinement::Request(Metadata::limit_object_request))
-                .conflicts(|state, _| state.conflict_of_stat(request))
+                .limited(Confinement::Request(limit_object_request))
+                .conflicts(|conflicts, _| conflicts.conflict_of_stat(request))
         }
 
         // The data of files.
@@ -85,14 +87,12 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
             for_readers(State).file(*file, FileUse::Reads)
         }
         MasterRequest::Config { handle, snapshot } => for_readers(State).chunk(*handle, *snapshot),
-        MasterRequest::PrimarySilent { handle, .. } => for_readers(Process)
-            .chunk(*handle, 0)
-            .limited(Confinement::Request(Metadata::limit_silence_report)),
+        MasterRequest::PrimarySilent { handle, .. } => {
+            for_readers(Process).chunk(*handle, 0).limited(Confinement::Request(limit_silence_report))
+        }
         // Health shows the report of a reader, too. The leader checks the right to write before a move.
         MasterRequest::PrimaryUnreachable { handle, .. } => for_readers(Process).chunk(*handle, 0),
-        MasterRequest::Orphans { .. } => {
-            for_readers(State).limited(Confinement::Request(Metadata::limit_orphans))
-        }
+        MasterRequest::Orphans { .. } => for_readers(State).limited(Confinement::Request(limit_orphans)),
 
         // Locks and delegations. A holder's id needs no access check: it is random, and only its client knows
         // it.

@@ -1,31 +1,29 @@
 //! Certificates: the authority that signs them, the members that have one, and join tokens. A cluster without
 //! an authority is open to every caller.
 //!
-//! This folder owns `Access`, and authorizes requests against the tree, which it does not change. It knows
-//! keys only as bytes: the leading master signs.
+//! `Access` owns them. It knows keys only as bytes: the leading master signs. `ops::members` admits and
+//! removes members, and `views::limits` confines clients to their directories.
 
 mod chunkservers;
 mod history;
-mod joining;
-mod limits;
-mod permissions;
-mod recovery;
+pub(crate) mod joining;
+pub(crate) mod recovery;
+mod restore;
+mod roots;
 mod rotation;
-mod s3_keys;
+pub(crate) mod s3_keys;
 
-pub use recovery::RecoveredMaster;
 pub(crate) use s3_keys::S3KeyRecord;
 
 use crate::small_map::SmallMap;
-use crate::{AccessCommand, Answer, AuthorityKey, InitialMember, Metadata, Need, require, require_rules};
+use crate::state::Step;
+use crate::{Answer, AuthorityKey, Need, require};
 use bincode::{Decode, Encode};
 use common::frozen_text::FrozenText;
 use common::limits::NAME_BYTES_MAX;
 use common::wire::access::{AccessList, AccessReply, MemberItem, Rights, StoreRight};
 use common::wire::client_master::MasterReply;
-use common::{
-    ClientNumber, Code, Feature, FileId, PeerIdentity, Principal, PublicKey, Refusal, Secret, ServerId,
-};
+use common::{ClientNumber, Code, FileId, PeerIdentity, Principal, PublicKey, Refusal, Secret, ServerId};
 use history::HistoryKeepers;
 
 /// How many secrets for capabilities are in use: the newest is being distributed, the one before it signs,
@@ -67,36 +65,36 @@ pub(crate) struct JoinToken {
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     /// Increases with each change that must be distributed to the members.
-    pub(crate) version: u64,
+    version: u64,
     /// The trusted certificate authorities. The first one signs.
-    pub(crate) authorities: Vec<AuthorityKey>,
-    pub(crate) masters: SmallMap<u64, MemberRecord>,
+    authorities: Vec<AuthorityKey>,
+    masters: SmallMap<u64, MemberRecord>,
     /// The numbers of all masters that ever had a certificate.
-    pub(crate) used_master_ids: SmallMap<u64, ()>,
-    pub(crate) servers: SmallMap<ServerId, MemberRecord>,
-    pub(crate) clients: SmallMap<ClientNumber, ClientRecord>,
-    pub(crate) next_client: u32,
-    pub(crate) tokens: SmallMap<[u8; 32], JoinToken>,
+    used_master_ids: SmallMap<u64, ()>,
+    servers: SmallMap<ServerId, MemberRecord>,
+    clients: SmallMap<ClientNumber, ClientRecord>,
+    next_client: u32,
+    tokens: SmallMap<[u8; 32], JoinToken>,
     /// Whether callers without a certificate are served, too.
-    pub(crate) is_permissive: bool,
+    is_permissive: bool,
     /// Secrets for capabilities, the newest first: number, log time at which it was added, secret.
-    pub(crate) secrets: Vec<(u8, u64, Secret)>,
+    secrets: Vec<(u8, u64, Secret)>,
     /// Chunkservers whose certificate was removed.
-    pub(crate) removed_servers: SmallMap<ServerId, ()>,
+    removed_servers: SmallMap<ServerId, ()>,
     /// During a rotation and after it: the chunkservers and clients that have a certificate of the latest
     /// authority, and the masters that have a new key.
-    pub(crate) renewed_members: SmallMap<Principal, ()>,
+    renewed_members: SmallMap<Principal, ()>,
     /// During a rotation: the masters' previous keys, which stay valid until the rotation ends.
-    pub(crate) old_master_keys: SmallMap<u64, PublicKey>,
+    old_master_keys: SmallMap<u64, PublicKey>,
     /// S3 keys draw from the same numbers and names as `clients`, but are not listed there.
-    pub(crate) s3_keys: SmallMap<ClientNumber, S3KeyRecord>,
+    s3_keys: SmallMap<ClientNumber, S3KeyRecord>,
     /// The clients that receive the secrets of S3 keys.
-    pub(crate) gateways: SmallMap<ClientNumber, ()>,
+    gateways: SmallMap<ClientNumber, ()>,
     /// The clients that cannot destroy snapshots or the trash.
-    pub(crate) history_keepers: HistoryKeepers,
+    history_keepers: HistoryKeepers,
     /// For each directory to which clients or S3 keys are limited, their number. Derived from `clients` and
     /// `s3_keys`.
-    pub(crate) client_roots: SmallMap<FileId, u32>,
+    client_roots: SmallMap<FileId, u32>,
 }
 
 /// The text of the refusal for callers without a certificate.
@@ -104,11 +102,11 @@ fn needs_credential_text() -> String {
     format!("this cluster {}", FrozenText::NeedsCredential)
 }
 
-fn refuse<T>(code: Code, about: impl std::fmt::Display) -> Answer<T> {
+pub(crate) fn refuse<T>(code: Code, about: impl std::fmt::Display) -> Answer<T> {
     Err(Refusal::new(code, about))
 }
 
-fn check_name(name: &str) -> Answer<()> {
+pub(crate) fn check_name(name: &str) -> Answer<()> {
     let is_name = name.len() <= NAME_BYTES_MAX && !name.chars().any(char::is_control);
     require(is_name, Code::BadName, format_args!("{name:?}"))
 }
@@ -153,7 +151,7 @@ impl Access {
 
     /// Whether the masters check the paths of each request of this client, and stores demand capabilities
     /// from it.
-    fn is_limited(&self, client: ClientNumber, rights: &Rights) -> bool {
+    pub(crate) fn is_limited(&self, client: ClientNumber, rights: &Rights) -> bool {
         rights.root != FileId::ROOT || self.history_keepers.contains(client)
     }
 
@@ -269,15 +267,15 @@ impl Access {
     }
 
     /// Whether `who` is a member or an S3 key.
-    fn has_principal(&self, who: Principal) -> bool {
+    pub(crate) fn has_principal(&self, who: Principal) -> bool {
         self.key_of(who).is_some() || matches!(who, Principal::Client(id) if self.s3_keys.contains_key(&id))
     }
 
-    fn member_count(&self) -> usize {
+    pub(crate) fn member_count(&self) -> usize {
         self.masters.len() + self.servers.len() + self.clients.len()
     }
 
-    fn forget(&mut self, who: Principal) {
+    pub(crate) fn forget(&mut self, who: Principal) {
         self.renewed_members.remove(&who);
         match who {
             Principal::Master(id) => {
@@ -309,7 +307,7 @@ impl Access {
     }
 
     /// The root of a client or an S3 key that is limited to a directory.
-    fn root_of(&self, who: Principal) -> Option<FileId> {
+    pub(crate) fn root_of(&self, who: Principal) -> Option<FileId> {
         let Principal::Client(id) = who else { return None };
         let of_key = self.s3_keys.get(&id).map(|key| key.rights.root);
         self.clients.get(&id).map(|client| client.rights.root).or(of_key).filter(|root| *root != FileId::ROOT)
@@ -369,166 +367,85 @@ impl Access {
         require(may, Code::NoRight, format_args!("{who} {}", need.refusal_text()))
     }
 
-    fn put_master(&mut self, id: u64, record: MemberRecord) {
+    pub(crate) fn put_master(&mut self, id: u64, record: MemberRecord) {
         self.used_master_ids.insert(id, ());
         self.masters.insert(id, record);
     }
 
-    fn put_client(&mut self, id: ClientNumber, record: ClientRecord) {
+    pub(crate) fn put_client(&mut self, id: ClientNumber, record: ClientRecord) {
         self.next_client = self.next_client.max(id.0.saturating_add(1));
         self.clients.insert(id, record);
         self.count_roots();
     }
-}
-
-impl Metadata {
-    pub fn access(&self) -> &Access {
-        &self.access
-    }
-
-    /// Whether a number was given to a member with a certificate, which may have been removed since.
-    pub fn was_assigned(&self, who: Principal) -> bool {
-        match who {
-            Principal::Master(id) => self.access.used_master_ids.contains_key(&id),
-            Principal::Server(id) => id < self.stores.next_server(),
-            Principal::Client(id) => id.0 < self.access.next_client,
-        }
-    }
-
-    /// Whether a caller was removed, or presents the wrong key. `true` is reliable even on a stale state, so
-    /// the result is `false` for a member that is newer than the state, and for a master with an unknown key,
-    /// which it may have replaced.
-    pub fn is_removed(&self, caller: &PeerIdentity) -> bool {
-        let PeerIdentity::Member { who, key } = caller else { return false };
-        match self.access.key_of(*who) {
-            Some(known) => known != *key && !matches!(who, Principal::Master(_)),
-            None => self.was_assigned(*who) && !self.access.has_key(*who, key),
-        }
-    }
-
-    pub(crate) fn change_access(&mut self, command: &AccessCommand) -> Answer<MasterReply> {
-        require_rules(self.rules, Feature::Certificates, "certificates")?;
-        let before = self.access.member_count();
-        let done = match command {
-            AccessCommand::Found { authority, members } => return self.create_authority(authority, members),
-            AccessCommand::SetPermissive { on } => {
-                self.access.is_permissive = *on;
-                MasterReply::Done
-            }
-            _ if !self.access.has_authority() => {
-                return refuse(Code::Unexpected, "this cluster has no certificates");
-            }
-            AccessCommand::Admit { applicant, token } => {
-                let who = self.admit_member(applicant, token.as_ref())?;
-                return Ok(self.admission_reply(who, before));
-            }
-            AccessCommand::Enroll { server_uuid, key, name } => {
-                let server = self.enroll(*server_uuid, *key, name)?;
-                return Ok(self.admission_reply(Principal::Server(server), before));
-            }
-            AccessCommand::AddSecret { secret } => {
-                let secrets = &mut self.access.secrets;
-                let number = secrets.first().map_or(0, |(number, ..)| (number + 1) % SECRET_NUMBERS);
-                secrets.insert(0, (number, self.clock_ns, secret.clone()));
-                secrets.truncate(SECRETS_KEPT);
-                MasterReply::Done
-            }
-            AccessCommand::Renewed { authority, members } => {
-                return self.access.mark_renewed(self.rules, authority, members);
-            }
-            AccessCommand::ReplaceKey { master, key } => {
-                return self.access.replace_key(self.rules, *master, *key);
-            }
-            AccessCommand::AddS3Key(key) => return self.add_s3_key(key),
-            AccessCommand::MakeToken { hash, masters } => {
-                return self.access.make_token(*hash, *masters, self.clock_ns);
-            }
-            AccessCommand::HandOver { store, from, to } => {
-                require(self.access.servers.contains_key(to), Code::NoSuchStore, to)?;
-                self.stores.may_hand_over(*store, Some(*from), *to)?;
-                self.stores.hand_over(*store, *to);
-                return Ok(MasterReply::Done);
-            }
-            AccessCommand::Remove { who } if !self.was_assigned(*who) => return refuse(Code::NotFound, who),
-            AccessCommand::Remove { who } if !self.access.has_principal(*who) => {
-                return Ok(MasterReply::Done);
-            }
-            AccessCommand::Remove { who } => {
-                self.remove_member(*who);
-                if !matches!(who, Principal::Client(_)) {
-                    // Revoke all tokens, or a server that joined with a stolen one could join again.
-                    self.access.tokens = SmallMap::new();
-                }
-                MasterReply::Done
-            }
-            // A retry must not start a second rotation.
-            AccessCommand::Rotate { .. } if self.access.is_rotating() => return Ok(MasterReply::Done),
-            AccessCommand::Rotate { authority } => {
-                self.access.authorities.insert(0, authority.clone());
-                // An attacker who has read the old authority's key has read the capability secrets, too.
-                self.access.secrets.clear();
-                self.access.renewed_members = Default::default();
-                self.access.old_master_keys = Default::default();
-                MasterReply::Done
-            }
-            AccessCommand::FinishRotation => {
-                self.access.finish_rotation(self.rules);
-                MasterReply::Done
-            }
-        };
-        self.access.version += 1;
-        Ok(done)
-    }
-
-    fn remove_member(&mut self, who: Principal) {
-        let root = self.access.root_of(who);
-        self.access.forget(who);
-        if let Some(root) = root {
-            self.forget_client_root(root);
-        }
-    }
 
     /// Builds the reply to an admitted member. `before` is the earlier number of members; if it is unchanged,
     /// the request was a retry and changes nothing.
-    fn admission_reply(&mut self, who: Principal, before: usize) -> MasterReply {
-        if self.access.member_count() != before {
-            self.access.version += 1;
-            self.access.mark_admitted_as_renewed(self.rules, who);
+    pub(crate) fn admission_reply(&mut self, step: Step, who: Principal, before: usize) -> MasterReply {
+        if self.member_count() != before {
+            self.version += 1;
+            self.mark_admitted_as_renewed(step.rules, who);
         }
-        let authorities = self.access.trusted_keys();
+        let authorities = self.trusted_keys();
         MasterReply::Access(AccessReply::Certificate { who, der: vec![], authorities })
     }
 
-    fn create_authority(
-        &mut self,
-        authority: &AuthorityKey,
-        members: &[InitialMember],
-    ) -> Answer<MasterReply> {
-        if let Some(known) = self.access.authority() {
-            // Each new leader proposes the authority until it finds one in the state.
-            require(known.public == authority.public, Code::Exists, "the cluster has an authority")?;
-            return Ok(MasterReply::Done);
-        }
-        self.access.authorities = vec![authority.clone()];
-        self.access.next_client = self.access.next_client.max(1);
-        for InitialMember { who, key, name } in members {
-            let key = *key;
-            let name = name.clone();
-            match *who {
-                Principal::Master(id) => self.access.put_master(id, MemberRecord { key, name }),
-                Principal::Server(id) => self.put_server(id, MemberRecord { key, name }),
-                Principal::Client(id) => {
-                    let rights = Rights { root: FileId::ROOT, write: true, admin: true };
-                    self.access.put_client(id, ClientRecord { key, name, rights, expires_ns: None });
-                }
-            }
-        }
-        self.access.version += 1;
-        Ok(MasterReply::Done)
+    pub(crate) fn set_permissive(&mut self, on: bool) {
+        self.is_permissive = on;
     }
 
-    pub(crate) fn put_server(&mut self, id: ServerId, record: MemberRecord) {
-        self.stores.reserve_server_id(id);
-        self.access.servers.insert(id, record);
+    /// Adds a secret for capabilities, and drops the oldest one if there are too many.
+    pub(crate) fn add_secret(&mut self, step: Step, secret: &Secret) {
+        let secrets = &mut self.secrets;
+        let number = secrets.first().map_or(0, |(number, ..)| (number + 1) % SECRET_NUMBERS);
+        secrets.insert(0, (number, step.clock_ns, secret.clone()));
+        secrets.truncate(SECRETS_KEPT);
+    }
+
+    pub(crate) fn revoke_tokens(&mut self) {
+        self.tokens = SmallMap::new();
+    }
+
+    pub(crate) fn begin_rotation(&mut self, authority: &AuthorityKey) {
+        self.authorities.insert(0, authority.clone());
+        // An attacker who has read the old authority's key has read the capability secrets, too.
+        self.secrets.clear();
+        self.renewed_members = Default::default();
+        self.old_master_keys = Default::default();
+    }
+
+    pub(crate) fn set_first_authority(&mut self, authority: &AuthorityKey) {
+        self.authorities = vec![authority.clone()];
+        self.next_client = self.next_client.max(1);
+    }
+
+    pub(crate) fn add_server(&mut self, id: ServerId, record: MemberRecord) {
+        self.servers.insert(id, record);
+    }
+
+    /// Marks a change that must be distributed to the members.
+    pub(crate) fn raise_version(&mut self) {
+        self.version += 1;
+    }
+
+    /// Whether a master has or had this number.
+    pub(crate) fn was_master(&self, id: u64) -> bool {
+        self.used_master_ids.contains_key(&id)
+    }
+
+    /// Whether this number is no longer available for a client or an S3 key.
+    pub(crate) fn was_client(&self, id: ClientNumber) -> bool {
+        id.0 < self.next_client
+    }
+
+    pub(crate) fn has_server(&self, id: ServerId) -> bool {
+        self.servers.contains_key(&id)
+    }
+
+    pub(crate) fn is_removed_server(&self, id: ServerId) -> bool {
+        self.removed_servers.contains_key(&id)
+    }
+
+    pub(crate) fn client(&self, id: ClientNumber) -> Option<&ClientRecord> {
+        self.clients.get(&id)
     }
 }

@@ -20,7 +20,7 @@ fn default_policy() -> Policy {
 
 impl Tree {
     /// The policy in effect in a directory. Each field comes from the nearest directory that sets it. For a
-    /// file, use `Metadata::asked_of` or `stamp_of`.
+    /// file, use `Namespace::asked_of` or `stamp_of`.
     pub fn policy_of(&self, directory: FileId) -> Policy {
         let own = self.upwards(directory).filter_map(|at| self.policies.get(&at));
         own.chain([&default_policy()]).fold(Policy::default(), Policy::or)

@@ -1,12 +1,16 @@
 //! Determines which entries in the mounts' caches a change affects.
 
-use crate::requests::command::{Command, LogCommand, Reply};
+mod objects;
+
 use crate::requests::{FileUse, PathUse, describe_mutation};
-use crate::{Metadata, tree::Tree};
-use common::wire::client_master::{Attr, ChunkInfo, MasterReply, Mutation, SNAPSHOT_DIR};
+use crate::state::sharing::truncations::Truncation;
+use crate::tree::Tree;
+use crate::{ClientScope, History, Namespace, Sharing, Step, Storage, Trees};
+use common::wire::chunk_master::TruncationCursor;
+use common::wire::client_master::{ChangedFiles, Mutation, SNAPSHOT_DIR};
 use common::wire::delegation::{Change, ChangeKind};
 use common::wire::path::Route;
-use common::{ChunkHandle, Code, FileId};
+use common::{ChunkHandle, ClientId, FileId, StoreId};
 
 /// A cache entry of mounts (a name or an inode's attributes) that a change affects.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,7 +72,7 @@ pub struct CacheableLookup {
 
 /// Collects the cache entries that a change affects.
 pub(crate) struct AffectedEntries<'a> {
-    pub state: &'a Metadata,
+    pub trees: Trees<'a>,
     tree: &'a Tree,
     pub list: Vec<AffectedEntry>,
 }
@@ -125,8 +129,8 @@ impl AffectedEntries<'_> {
             let Some(next) = self.tree.child(new, name) else { break };
             new = next;
         }
-        let stays: Vec<FileId> = self.state.enclosing_dirs(new).collect();
-        let left = self.state.enclosing_dirs(moved).skip(1).filter(|at| !stays.contains(at));
+        let stays: Vec<FileId> = self.trees.namespace.enclosing_dirs(new).collect();
+        let left = self.trees.namespace.enclosing_dirs(moved).skip(1).filter(|at| !stays.contains(at));
         let place =
             |directory| AffectedEntry { directory, name: None, inode: None, kind: CacheEffect::MovedOut };
         self.list.extend(left.map(place));
@@ -162,21 +166,21 @@ impl AffectedEntries<'_> {
     /// Adds the attributes of the inode that was last deleted at `path`, and the directories that it leaves
     /// when restored as `to`.
     pub fn add_restored(&mut self, path: &[u8], to: &[u8]) {
-        let inode = self.state.newest_trashed(None, path).ok().map(|(_, inode)| inode);
+        let inode = self.trees.newest_trashed(None, path).ok().map(|(_, inode)| inode);
         self.add_attr(inode, false);
         self.add_moved_out(inode, to);
     }
 
     /// Adds the attributes of the file to which a cloned chunk is appended.
     pub fn add_clone_target(&mut self, fork: ChunkHandle) {
-        self.add_attr(self.state.clones.get(&fork).map(|clone| clone.file), false);
+        self.add_attr(self.trees.history.clones().get(&fork).map(|clone| clone.file), false);
     }
 
     /// Adds the attributes of open files in deleted trees. When the tree is purged, these files lose their
     /// names without an invalidation, and later changes reach no cache. So they are invalidated now, and not
     /// cached again (`cacheable_lookup`).
     pub fn add_orphans(&mut self, files: &[FileId]) {
-        self.state.orphans_among(files).into_iter().for_each(|file| self.add_attr(Some(file), false));
+        self.trees.orphans_among(files).into_iter().for_each(|file| self.add_attr(Some(file), false));
     }
 
     pub fn add_delegated(&mut self, directory: FileId) {
@@ -203,11 +207,21 @@ impl AffectedEntries<'_> {
     }
 }
 
-impl Metadata {
+/// Says what mounts may cache, and what mounts and stores must forget.
+#[derive(Clone, Copy)]
+pub struct Caches<'s> {
+    pub(crate) namespace: &'s Namespace,
+    pub(crate) storage: &'s Storage,
+    pub(crate) history: &'s History,
+    pub(crate) sharing: &'s Sharing,
+    pub(crate) step: Step,
+}
+
+impl<'s> Caches<'s> {
     /// The cache entries that mounts must invalidate before a change is logged.
-    pub fn affected_entries(&self, mutation: &Mutation) -> Vec<AffectedEntry> {
+    pub fn affected_entries(self, mutation: &Mutation) -> Vec<AffectedEntry> {
         let change = describe_mutation(mutation);
-        let mut places = AffectedEntries { state: self, tree: &self.tree, list: vec![] };
+        let mut places = AffectedEntries { trees: self.trees(), tree: self.namespace.tree(), list: vec![] };
         for used in &change.paths {
             match used.usage {
                 PathUse::ReadsPolicy | PathUse::LooksUp | PathUse::ReadsDirectory | PathUse::ReadsTree => {}
@@ -223,13 +237,13 @@ impl Metadata {
         if let [a, b] = &change.paths[..]
             && (a.usage == PathUse::Moves || b.usage == PathUse::Moves)
         {
-            places.add_moved_out(self.tree.resolve(&a.path).ok(), &b.path);
-            places.add_moved_out(self.tree.resolve(&b.path).ok(), &a.path);
+            places.add_moved_out(self.namespace.tree().resolve(&a.path).ok(), &b.path);
+            places.add_moved_out(self.namespace.tree().resolve(&b.path).ok(), &a.path);
         }
         for (file, _) in change.files.iter().filter(|(_, how)| *how == FileUse::Writes) {
             places.add_attr(Some(*file), false);
         }
-        let chunk = change.chunk.and_then(|(handle, _)| self.chunks.get(&handle));
+        let chunk = change.chunk.and_then(|(handle, _)| self.storage.chunks().get(&handle));
         places.add_attr(chunk.map(|chunk| chunk.file), false);
         if let Some(add) = &change.invalidation_finder {
             add(&mut places);
@@ -238,60 +252,67 @@ impl Metadata {
     }
 
     /// The cache entries that `Command::Overwritten` affects.
-    pub fn entries_affected_by_chunk(&self, handle: ChunkHandle) -> Vec<AffectedEntry> {
-        let mut places = AffectedEntries { state: self, tree: &self.tree, list: vec![] };
-        places.add_attr(self.chunks.get(&handle).map(|chunk| chunk.file), false);
+    pub fn entries_affected_by_chunk(self, handle: ChunkHandle) -> Vec<AffectedEntry> {
+        let mut places = AffectedEntries { trees: self.trees(), tree: self.namespace.tree(), list: vec![] };
+        places.add_attr(self.storage.chunks().get(&handle).map(|chunk| chunk.file), false);
         places.list
     }
 
-    /// Whether a dry run shows that a change has no effect, or fails because of its names. Then it needs no
-    /// invalidations.
-    pub fn has_no_effect(&self, command: &Command) -> bool {
-        if let Command::Mutate { mutation, .. } | Command::MutateFor { mutation, .. } = command
-            && matches!(mutation, Mutation::KeepOrphans { .. })
-        {
-            // `KeepOrphans` changes no attributes, but ends their caching (`AffectedEntries::add_orphans`).
-            return false;
-        }
-        let mut trial = self.clone();
-        let entry = LogCommand { log_time_ns: 0, wall_ns: 0, salt: 0, command: command.clone() };
-        let Reply::Client(reply) = trial.apply(&entry) else { return false };
-        match reply {
-            MasterReply::Refused { code, .. } => matches!(
-                code,
-                Code::NotFound | Code::Exists | Code::NotEmpty | Code::IsADirectory | Code::NotADirectory
-            ),
-            // A delegation changes no inode, but must clear the directory from all caches.
-            MasterReply::Delegation(_) => false,
-            _ => !trial.last_entry_changed_inodes(),
-        }
-    }
-
     /// The parts of a lookup of this path that a mount could cache. Mounts look up one name at a time.
-    pub fn cacheable_lookup(&self, path: &[u8]) -> Option<CacheableLookup> {
+    pub fn cacheable_lookup(self, path: &[u8]) -> Option<CacheableLookup> {
+        let tree = self.namespace.tree();
         let Route { from, names } = Route::of(path).ok()?;
         let (name, inode) = match names[..] {
-            [] => (None, self.tree.inodes().contains_key(&from).then_some(from)),
-            [name] if name != SNAPSHOT_DIR && self.tree.inodes().contains_key(&from) => {
-                (Some((from, name.to_vec())), self.tree.child(from, name))
+            [] => (None, tree.inodes().contains_key(&from).then_some(from)),
+            [name] if name != SNAPSHOT_DIR && tree.inodes().contains_key(&from) => {
+                (Some((from, name.to_vec())), tree.child(from, name))
             }
             _ => return None,
         };
-        let is_directory = inode.is_some_and(|inode| self.tree.is_directory(inode));
+        let is_directory = inode.is_some_and(|inode| tree.is_directory(inode));
         let home = match (&name, inode) {
             (_, Some(inode)) if is_directory => Some(inode),
-            (_, Some(inode)) if self.is_overwriting(inode) => None,
-            (Some((directory, _)), Some(_)) => Some(*directory).filter(|at| self.tree.is_live(*at)),
-            (None, Some(inode)) => self.tree.parents(inode).into_iter().find(|at| self.tree.is_live(*at)),
+            (_, Some(inode)) if self.sharing.is_overwriting(inode) => None,
+            (Some((directory, _)), Some(_)) => Some(*directory).filter(|at| tree.is_live(*at)),
+            (None, Some(inode)) => tree.parents(inode).into_iter().find(|at| tree.is_live(*at)),
             (_, None) => None,
         };
         Some(CacheableLookup { name, inode, is_directory, attr_directory: home })
     }
 
-    /// The attributes of an inode that exists, and its last chunk as in a lookup.
-    pub(crate) fn attr_with_chunk(&self, inode: FileId) -> (Attr, Option<ChunkInfo>) {
-        let attr = self.attr(inode);
-        let chunk = self.last_chunk(&attr);
-        (attr, chunk)
+    /// What other clients have changed since `since_ns`, as far as the caller may see it.
+    pub(crate) fn changes_for(
+        self,
+        by: Option<&ClientScope>,
+        client: ClientId,
+        since_ns: u64,
+    ) -> ChangedFiles {
+        self.sharing.changes_by_others(self.step, &|file| self.trees().may_see(by, file), client, since_ns)
+    }
+
+    /// For a lease renewal: the store's new cursor, and its chunks that were truncated since `cursor`. The
+    /// list is `None` if unknown, as for a cursor from another leader.
+    pub fn truncations_for(
+        self,
+        store: StoreId,
+        term: u64,
+        cursor: TruncationCursor,
+    ) -> (TruncationCursor, Option<Vec<ChunkHandle>>) {
+        let since =
+            if cursor.term == term { self.sharing.recent_truncations().since(cursor.number) } else { None };
+        let affects_store = |truncation: &Truncation| match self.storage.chunk(truncation.handle) {
+            Some(chunk) => {
+                chunk.primary == store || self.storage.chunks().holders(chunk).replicas().contains(&store)
+            }
+            None => truncation.primary == store,
+        };
+        let handles = since.map(|truncations| {
+            truncations.filter(affects_store).map(|truncation| truncation.handle).collect()
+        });
+        (TruncationCursor { term, number: self.sharing.recent_truncations().total_count() }, handles)
+    }
+
+    fn trees(self) -> Trees<'s> {
+        Trees { namespace: self.namespace, history: self.history, step: self.step }
     }
 }

@@ -3,23 +3,27 @@
 //! them. The check compares inodes, so it survives renames. All other paths get the same refusal, whether
 //! they exist or not.
 
+mod uploads;
+
+use crate::requests::keys::{UsedKey, names_of_upload};
 use crate::tree::uploads::is_uploads;
 use crate::tree::{refuse, route};
-use crate::{Answer, ClientScope, Metadata, ROOT};
-use common::wire::client_master::SNAPSHOT_DIR;
-use common::wire::objects::{BucketRef, UPLOADS, names_of_key};
+use crate::{Access, Answer, ClientScope, History, Namespace, ROOT, Step, Trees};
+use common::wire::access::Rights;
+use common::wire::client_master::{MasterReply, SNAPSHOT_DIR};
+use common::wire::objects::{BucketRef, ObjectReply, UPLOADS, names_of_key};
 use common::wire::path::Route;
-use common::{Code, FileId, Refusal};
+use common::{ClientNumber, Code, FileId, Refusal};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum AccessIntent {
+pub(crate) enum AccessIntent {
     Read,
     Write,
 }
 
 /// The bucket of a request, and what the request may do there.
 #[derive(Clone)]
-pub(super) struct Bucket<'a> {
+pub(crate) struct Bucket<'a> {
     path: &'a [u8],
     /// `None` if the bucket does not exist.
     directory: Option<FileId>,
@@ -41,7 +45,7 @@ struct AccessRoot {
 }
 
 /// An object key, resolved to inodes as far as they exist.
-pub(super) struct KeyPath<'a> {
+pub(crate) struct KeyPath<'a> {
     pub key: &'a [u8],
     /// The components of the key; never empty.
     pub names: Vec<&'a [u8]>,
@@ -103,25 +107,34 @@ impl Bucket<'_> {
     }
 }
 
-impl Metadata {
+/// Resolves buckets and keys for a caller.
+#[derive(Clone, Copy)]
+pub struct Keys<'s> {
+    pub(crate) namespace: &'s Namespace,
+    pub(crate) history: &'s History,
+    pub(crate) access: &'s Access,
+    pub(crate) step: Step,
+}
+
+impl<'s> Keys<'s> {
     /// Looks up the bucket of a request. A missing bucket is only reported when it is used.
-    pub(super) fn resolve_bucket<'a>(
-        &self,
+    pub(crate) fn resolve_bucket<'a>(
+        self,
         by: Option<&ClientScope>,
         bucket: &'a BucketRef,
     ) -> Answer<Bucket<'a>> {
         let Route { from, names } = route(&bucket.path)?;
         let rights = bucket.s3_key.map(|key| self.rights_of_s3_key(key)).transpose()?;
         // As in other requests, inodes outside the caller's directory are treated as nonexistent.
-        let may_begin = from == ROOT || by.is_none_or(|by| self.is_within(by.root, from));
-        let inodes = if may_begin { self.inodes_along(from, &names) } else { vec![] };
+        let may_begin = from == ROOT || by.is_none_or(|by| self.trees().is_within(by.root, from));
+        let inodes = if may_begin { self.trees().inodes_along(from, &names) } else { vec![] };
         let root = |directory| AccessRoot {
             directory,
-            contains_bucket: self.is_within(directory, from) || inodes.contains(&directory),
+            contains_bucket: self.trees().is_within(directory, from) || inodes.contains(&directory),
         };
         let is_there = |id: &FileId| match id.snapshot_and_file() {
-            _ if self.entry_count(*id).is_none() => false,
-            (0 | FileId::SNAPSHOT_MAX, directory) => self.tree.is_live(directory),
+            _ if self.trees().entry_count(*id).is_none() => false,
+            (0 | FileId::SNAPSHOT_MAX, directory) => self.namespace.tree().is_live(directory),
             _ => true,
         };
         Ok(Bucket {
@@ -137,10 +150,10 @@ impl Metadata {
     }
 
     /// The directory of a bucket. An S3 key that is limited to a subdirectory may see it, too.
-    pub(super) fn visible_directory(&self, bucket: &Bucket) -> Answer<FileId> {
+    pub(crate) fn visible_directory(self, bucket: &Bucket) -> Answer<FileId> {
         let both = bucket.directory.zip(bucket.s3_key_root);
-        let is_above =
-            both.is_some_and(|(at, root)| self.tree.ancestors(root.directory).any(|dir| dir == at));
+        let is_above = both
+            .is_some_and(|(at, root)| self.namespace.tree().ancestors(root.directory).any(|dir| dir == at));
         let inodes = if is_above {
             self.walk_allowed(&bucket.without_s3_key(), &[], b"")?
         } else {
@@ -150,8 +163,8 @@ impl Metadata {
     }
 
     /// Looks up a key, if the request may use it.
-    pub(super) fn resolve_key<'k>(
-        &self,
+    pub(crate) fn resolve_key<'k>(
+        self,
         bucket: &Bucket,
         key: &'k [u8],
         intent: AccessIntent,
@@ -164,8 +177,8 @@ impl Metadata {
 
     /// The existing inodes from the bucket along these names, if the request has access to them. `key` is for
     /// the refusal.
-    pub(super) fn walk_allowed(&self, bucket: &Bucket, names: &[&[u8]], key: &[u8]) -> Answer<Vec<FileId>> {
-        let inodes = bucket.directory.map_or(vec![], |directory| self.inodes_along(directory, names));
+    pub(crate) fn walk_allowed(self, bucket: &Bucket, names: &[&[u8]], key: &[u8]) -> Answer<Vec<FileId>> {
+        let inodes = bucket.directory.map_or(vec![], |directory| self.trees().inodes_along(directory, names));
         if !bucket.can_see(&inodes) {
             let what = match key {
                 [] => "the bucket".into(),
@@ -178,21 +191,68 @@ impl Metadata {
         if inodes.is_empty() { refuse(Code::NoBucket, bucket.path) } else { Ok(inodes) }
     }
 
-    /// `from` and the inodes to which these names lead, as far as they exist.
-    pub(super) fn inodes_along(&self, from: FileId, names: &[&[u8]]) -> Vec<FileId> {
-        let mut names = names.iter();
-        let first = self.inode(from).map(|_| from);
-        std::iter::successors(first, |at| self.lookup_child(*at, names.next()?)).collect()
+    /// The rights of an S3 key, at the time of the last log entry.
+    ///
+    /// # Errors
+    /// `CredentialRemoved`: the key was removed or has expired, or this number is not that of an S3 key.
+    pub fn rights_of_s3_key(self, key: ClientNumber) -> Answer<Rights> {
+        match self.access.s3_key(key) {
+            Some(known) if !known.is_expired(self.step.clock_ns) => Ok(known.rights),
+            _ => Err(Refusal::new(Code::CredentialRemoved, key)),
+        }
     }
 
-    /// The inode with this name in a directory, in the live tree or in a snapshot.
-    pub(super) fn lookup_child(&self, directory: FileId, name: &[u8]) -> Option<FileId> {
-        match directory.snapshot_and_file() {
-            (0, _) if name == SNAPSHOT_DIR => {
-                self.entry_count(directory).map(|_| directory.in_snapshot(FileId::SNAPSHOT_MAX))
-            }
-            (FileId::SNAPSHOT_MAX, root) => Some(root.in_snapshot(self.snapshots.find(root, name)?)),
-            (number, inner) => Some(self.tree_of(directory)?.0.child(inner, name)?.in_snapshot(number)),
+    /// The object that currently exists at a resolved key.
+    pub(crate) fn object_at(self, place: &KeyPath) -> Option<FileId> {
+        let is_object = |id: &FileId| {
+            if place.ends_with_slash { self.trees().is_directory_key(*id) } else { self.trees().is_file(*id) }
+        };
+        place.inode().filter(is_object)
+    }
+
+    /// The last two inodes that exist on the path of each key which the request may use.
+    pub(crate) fn ends_of_keys<'a>(
+        self,
+        by: Option<&ClientScope>,
+        bucket: &BucketRef,
+        keys: impl Iterator<Item = UsedKey<'a>>,
+    ) -> Vec<FileId> {
+        let Ok(bucket) = self.resolve_bucket(by, bucket) else { return vec![] };
+        let paths = keys.filter_map(|UsedKey { names, .. }| self.walk_allowed(&bucket, &names, b"").ok());
+        paths.flat_map(|inodes| inodes.into_iter().rev().take(2)).collect()
+    }
+
+    /// Answers `MasterRequest::Lifecycle`. The rules of a bucket that was moved away are shown as disabled,
+    /// so that they can be found and removed before it is moved back.
+    pub(crate) fn lifecycle_of(self, by: Option<&ClientScope>, bucket: &BucketRef) -> Answer<MasterReply> {
+        let bucket = self.resolve_bucket(by, bucket)?;
+        let directory = self.visible_directory(&bucket)?;
+        let mut rules = match self.namespace.lifecycles().all().get(&directory) {
+            // The rules name prefixes, which an S3 key for a part of the bucket must not learn.
+            Some(lifecycle) => self.walk_allowed(&bucket, &[], b"").map(|_| lifecycle.rules().to_vec())?,
+            None => vec![],
+        };
+        if self.namespace.lifecycles().in_effect(self.namespace.tree(), directory).is_none() {
+            rules.iter_mut().for_each(|rule| rule.is_enabled = false);
         }
+        Ok(MasterReply::Object(ObjectReply::Lifecycle(rules)))
+    }
+
+    /// The directory of an upload, if it can be removed. It can lie outside the directory of an S3 key.
+    pub(crate) fn resolve_upload<'a>(self, bucket: &Bucket, upload: &'a [u8]) -> Answer<KeyPath<'a>> {
+        let names = names_of_upload(upload);
+        let inodes =
+            self.trees().inodes_along(self.walk_allowed(&bucket.without_s3_key(), &[], b"")?[0], &names);
+        let place = KeyPath { key: upload, names, ends_with_slash: true, inodes };
+        let is_upload =
+            |id: &FileId| id.snapshot_and_file().0 == 0 && self.namespace.tree().is_directory(*id);
+        match place.inode().filter(is_upload) {
+            Some(directory) => self.trees().refuse_with_snapshots(directory, upload).map(|()| place),
+            None => refuse(Code::NoUpload, upload),
+        }
+    }
+
+    fn trees(self) -> Trees<'s> {
+        Trees { namespace: self.namespace, history: self.history, step: self.step }
     }
 }

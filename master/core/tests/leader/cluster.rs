@@ -70,7 +70,7 @@ impl Cluster {
     }
 
     pub fn session(&self, store: StoreId) -> SessionId {
-        self.state.store(store).and_then(|s| s.session()).expect("it has a lease")
+        self.state.storage().store(store).and_then(|s| s.session()).expect("it has a lease")
     }
 
     /// These stores are heard of.

@@ -97,7 +97,7 @@ fn locks_pass_on_when_the_stores_enforce_the_fence_and_have_committed_writes_to_
     let holder = ids.holder();
     let locked = cluster.chunk("/locked").handle;
     let other = cluster.chunk("/other").handle;
-    let of = Lockable { file: cluster.state.chunk(locked).unwrap().file, flock: true };
+    let of = Lockable { file: cluster.state.storage().chunk(locked).unwrap().file, flock: true };
     cluster.mutate(Mutation::BeginLocks { holder, name: String::new() });
     cluster.mutate(Mutation::Claim { holder, of, range: LockRange::ALL, patient: true });
     let step = |cluster: &mut Cluster| cluster.leader.holders_to_evict(ms(15_001), &cluster.state)[0].1;

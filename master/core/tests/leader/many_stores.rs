@@ -33,7 +33,7 @@ fn restarted(state: &Metadata) -> Metadata {
 
 fn change_a_store(cluster: &mut Cluster, rng: &mut StdRng) {
     let store = StoreId(rng.random_range(1..=1500));
-    let Some(record) = cluster.state.store(store).cloned() else { return };
+    let Some(record) = cluster.state.storage().store(store).cloned() else { return };
     match (rng.random_range(0..4), record.session()) {
         (0 | 1, Some(_)) => cluster.down(store),
         (0, None) => _ = cluster.mutate(Mutation::Forget { store }),
@@ -57,16 +57,20 @@ fn changes_and_pages_lead_to_the_table_of_the_masters() {
             if rng.random_bool(0.3) {
                 cluster.state = restarted(&cluster.state);
             }
-            let Some(update) = cluster.state.store_table_since(table.cursor()) else { continue };
+            let Some(update) = cluster.state.storage().store_table_since(table.cursor()) else { continue };
             assert!(update.stores.len() + update.forgotten.len() <= UPDATE_STORES_MAX, "seed {seed}");
             table.apply(update);
             let mut copy = table.clone();
-            while let Some(update) = cluster.state.store_table_since(copy.cursor()) {
+            while let Some(update) = cluster.state.storage().store_table_since(copy.cursor()) {
                 let has_more = update.has_more;
                 copy.apply(update);
-                assert_eq!(has_more, copy.version() != cluster.state.table_version(), "seed {seed}");
+                assert_eq!(
+                    has_more,
+                    copy.version() != cluster.state.storage().table_version(),
+                    "seed {seed}"
+                );
             }
-            assert!(copy.stores().eq(&cluster.state.store_table()), "seed {seed}");
+            assert!(copy.stores().eq(&cluster.state.storage().store_table()), "seed {seed}");
         }
     }
 }
@@ -74,13 +78,13 @@ fn changes_and_pages_lead_to_the_table_of_the_masters() {
 #[test]
 fn a_store_gets_only_the_changes_and_one_of_an_earlier_build_the_whole_table() {
     let mut cluster = Cluster::new(5);
-    let cursor = TableCursor { version: cluster.state.table_version(), next_page: None };
+    let cursor = TableCursor { version: cluster.state.storage().table_version(), next_page: None };
     cluster.down(StoreId(3));
     let [new, old] = [Some(cursor), None].map(|table| {
         let heartbeat = heartbeat(&cluster, StoreId(1), table);
         cluster.leader.renew_lease(&cluster.state, ms(1), &heartbeat).expect("it has a lease")
     });
-    let all = cluster.state.store_table();
+    let all = cluster.state.storage().store_table();
     assert_eq!(
         (new.renewal.stores, new.table.map(|update| update.stores)),
         (None, Some(vec![all[2].clone()]))
@@ -91,7 +95,7 @@ fn a_store_gets_only_the_changes_and_one_of_an_earlier_build_the_whole_table() {
 #[test]
 fn a_cluster_grows_beyond_4096_stores_when_all_masters_and_stores_support_that() {
     let mut cluster = Cluster::at_rules(13, WHOLE_TABLE_STORES_MAX as u32);
-    let first = cluster.state.store(StoreId(1)).unwrap().register.clone();
+    let first = cluster.state.storage().store(StoreId(1)).unwrap().register.clone();
     let add = Command::Register(Register { store: None, uuid: 1 << 40, ..first.clone() });
     assert!(matches!(cluster.apply(add.clone()), Reply::Store(StoreReply::Refused { .. })));
     cluster.apply(Command::Rules { number: RULES });
@@ -121,7 +125,7 @@ fn no_other_store_loses_its_lease_when_a_rack_dies_and_returns() {
     let mut cluster = Cluster::new(STORES);
     let mut now = ms(0);
     let returns_at = ms(SESSION_MS + 400);
-    let current = TableCursor { version: cluster.state.table_version(), next_page: None };
+    let current = TableCursor { version: cluster.state.storage().table_version(), next_page: None };
     let mut cursors = vec![current; STORES as usize + 1];
     let mut held_until = vec![ms(SESSION_HELD_MS); STORES as usize + 1];
     // The stores of the rack are silent from the beginning.
@@ -149,7 +153,7 @@ fn no_other_store_loses_its_lease_when_a_rack_dies_and_returns() {
         let store = StoreId(n);
         let at = n as usize;
         now = now.max(sent);
-        if cluster.state.stores().session_of(store).is_none() {
+        if cluster.state.storage().stores().session_of(store).is_none() {
             cluster.register(store, 2);
             now = now + Span(ENTRY_NS);
             cursors[at] = TableCursor::default();
@@ -168,5 +172,5 @@ fn no_other_store_loses_its_lease_when_a_rack_dies_and_returns() {
         arrivals.insert((if has_more { now } else { now.max(sent + Span::from_ms(HEARTBEAT_MS)) }, n));
     }
     assert_eq!(expired, RACK_STORES);
-    assert!(cursors[1..].iter().all(|cursor| cluster.state.store_table_since(*cursor).is_none()));
+    assert!(cursors[1..].iter().all(|cursor| cluster.state.storage().store_table_since(*cursor).is_none()));
 }

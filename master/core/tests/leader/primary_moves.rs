@@ -15,14 +15,14 @@ fn report(
     failure: PrimaryFailure,
 ) -> Result<StoreId, Code> {
     cluster.heard(ms(at), &[1, 2, 3]);
-    let before = cluster.state.config(handle).unwrap();
+    let before = cluster.state.storage().config(handle).unwrap();
     let reporter = Reporter { principal: None, host: host.into() };
     let report = PrimaryReport { reporter, handle, epoch: before.epoch, failure };
     let decision = cluster.leader.on_primary_report(ms(at), &cluster.state, &report);
     if let Decision::Propose(command) = decision.map_err(|refusal| refusal.code)? {
         cluster.apply(command);
     }
-    let after = cluster.state.config(handle).unwrap();
+    let after = cluster.state.storage().config(handle).unwrap();
     assert_eq!(after.members.len(), before.members.len());
     Ok(after.primary)
 }
@@ -91,7 +91,7 @@ fn a_silent_replica_is_removed_at_once_only_if_both_stores_and_clients_have_miss
     let [a, b, c] = replicas(&config);
     assert_eq!(report(&mut cluster, 0, "h", handle, wish(b)), Ok(b));
 
-    let epoch = cluster.state.config(handle).unwrap().epoch;
+    let epoch = cluster.state.storage().config(handle).unwrap().epoch;
     let cases = [
         (0, a, false, false),
         (2000, a, true, true),
@@ -155,7 +155,11 @@ fn health_names_the_store_and_three_clients_for_ten_minutes() {
             unreachable_stores: cluster.leader.unreachable_stores(ms(at)),
             ..LeaderView::default()
         };
-        cluster.state.health().report(&view).problems.into_iter().find(|p| p.code == "STORE_UNREACHABLE")
+        HealthCheck::new(&cluster.state)
+            .report(&view)
+            .problems
+            .into_iter()
+            .find(|p| p.code == "STORE_UNREACHABLE")
     };
     let item = problem(599_999).unwrap().items.concat();
     assert!(item.starts_with(&format!("{a} of cs")), "{item}");

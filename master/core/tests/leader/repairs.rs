@@ -84,7 +84,7 @@ fn repairs_pause_while_a_server_is_in_maintenance() {
     let mut repairs = Repairs::default();
     let config = cluster.chunk("/f");
     let gone = config.members[2];
-    let server = cluster.state.store(gone).unwrap().server;
+    let server = cluster.state.storage().store(gone).unwrap().server;
     cluster.mutate(Mutation::Maintain { server, ms: 60_000 });
     cluster.down(gone);
     assert_eq!(round(&mut cluster, &mut repairs, 0), []);
@@ -101,7 +101,7 @@ fn a_maintenance_does_not_hold_up_the_repair_for_which_a_writer_waits() {
         cluster.mutate(Mutation::SetPolicy { path: "/".into(), policy });
         let ChunkConfig { handle, epoch, primary, members, .. } = cluster.chunk("/f");
         let gone = *members.iter().find(|id| (**id == primary) == is_primary_gone).unwrap();
-        let server = cluster.state.store(gone).unwrap().server;
+        let server = cluster.state.storage().store(gone).unwrap().server;
         cluster.mutate(Mutation::Maintain { server, ms: 600_000 });
         cluster.down(gone);
         round(&mut cluster, &mut repairs, 0);
@@ -163,7 +163,7 @@ fn one_store_makes_only_16_copies_at_a_time() {
     assert_eq!(begun(round(&mut cluster, &mut repairs, DEAD_MS + 1)), COPIES_TO_STORE_MAX);
     assert_eq!(begun(round(&mut cluster, &mut repairs, DEAD_MS + 300)), 0);
     // Two copies are complete, and two others begin.
-    for (handle, repair) in cluster.state.repairs().take(2).collect::<Vec<_>>() {
+    for (handle, repair) in cluster.state.storage().repairs().take(2).collect::<Vec<_>>() {
         let epoch = repair.epoch;
         let attempt = repair.attempt;
         cluster.apply(Command::Join { handle, epoch, replica: target, attempt });
@@ -179,7 +179,7 @@ fn an_attempt_ends_after_three_minutes_or_when_its_target_is_down() {
     cluster.down(config.members[2]);
     round(&mut cluster, &mut repairs, 0);
     round(&mut cluster, &mut repairs, 30_000);
-    let attempt = |cluster: &Cluster| cluster.state.repair(config.handle).unwrap();
+    let attempt = |cluster: &Cluster| cluster.state.storage().repair(config.handle).unwrap();
     let end = |attempt| Command::EndRepair { handle: config.handle, attempt };
     // The leader sees the attempt for the first time in the next round.
     let first = attempt(&cluster);
@@ -205,7 +205,7 @@ fn an_attempt_ends_when_the_primary_from_which_it_copies_is_down() {
     cluster.down(*config.members.iter().find(|member| **member != config.primary).unwrap());
     round(&mut cluster, &mut repairs, 0);
     round(&mut cluster, &mut repairs, 30_000);
-    let attempt = cluster.state.repair(config.handle).unwrap().attempt;
+    let attempt = cluster.state.storage().repair(config.handle).unwrap().attempt;
     cluster.down(config.primary);
     assert_eq!(
         round(&mut cluster, &mut repairs, 30_050),
@@ -213,7 +213,7 @@ fn an_attempt_ends_when_the_primary_from_which_it_copies_is_down() {
     );
     round(&mut cluster, &mut repairs, 30_051 + DEAD_MS);
     round(&mut cluster, &mut repairs, 30_400 + DEAD_MS);
-    assert!(cluster.state.repair(config.handle).is_some(), "the last live replica is copied");
+    assert!(cluster.state.storage().repair(config.handle).is_some(), "the last live replica is copied");
 }
 
 #[test]
@@ -228,8 +228,8 @@ fn the_copies_of_one_round_count_in_a_large_cluster() {
     }
     let mut sources = [0; 3];
     let mut targets = std::collections::BTreeSet::new();
-    for (handle, repair) in cluster.state.repairs() {
-        sources[cluster.state.chunk(handle).unwrap().primary.0 as usize] += 1;
+    for (handle, repair) in cluster.state.storage().repairs() {
+        sources[cluster.state.storage().chunk(handle).unwrap().primary.0 as usize] += 1;
         targets.insert(repair.target);
     }
     assert_eq!(sources[1..], [common::limits::COPIES_FROM_STORE_MAX; 2]);

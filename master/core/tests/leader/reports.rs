@@ -132,7 +132,7 @@ fn a_store_that_registers_while_it_is_suspected_is_marked_again() {
     let (mut cluster, config, member) = with_chunk();
     report_slow(&mut cluster, &config, member, 1100, true);
     cluster.register(member, 2);
-    assert!(!cluster.state.store(member).unwrap().suspected);
+    assert!(!cluster.state.storage().store(member).unwrap().suspected);
     assert!(cluster.leader.suspicions.on_registered(ms(1200), &cluster.state, member));
     assert!(!cluster.leader.suspicions.on_registered(ms(11_100), &cluster.state, member), "it is over");
 }
@@ -175,7 +175,7 @@ fn a_corrupt_replica_that_must_not_leave_is_replaced_by_a_copy_of_another_one() 
         let mut answers = (0..6).map(|n| {
             let at = ms(began + 500 * n);
             cluster.heard(at, &[1, 2, 3]);
-            let epoch = cluster.state.config(handle).unwrap().epoch;
+            let epoch = cluster.state.storage().config(handle).unwrap().epoch;
             let corrupt_ones = others.iter().copied().chain([corrupt]).collect();
             let report = CorruptionReport { store: corrupt, handle, epoch, is_self_reported: true };
             let found = cluster.leader.on_corruption(at, &cluster.state, report, &corrupt_ones);
@@ -190,7 +190,7 @@ fn a_corrupt_replica_that_must_not_leave_is_replaced_by_a_copy_of_another_one() 
     let lead = Command::Reconfigure { handle, epoch, remove: vec![], primary: Some(other) };
     assert_eq!(found(&mut cluster, 10_000, &[]), Ok(Decision::Propose(lead.clone())));
     cluster.apply(lead);
-    let epoch = cluster.state.config(handle).unwrap().epoch;
+    let epoch = cluster.state.storage().config(handle).unwrap().epoch;
     let move_away = Command::Move { handle, epoch, from: corrupt };
     assert_eq!(found(&mut cluster, 15_000, &[]), Ok(Decision::Propose(move_away.clone())));
     assert_eq!(found(&mut cluster, 20_000, &[other]), Err(Code::Frozen), "the primary is corrupt, too");
@@ -198,12 +198,12 @@ fn a_corrupt_replica_that_must_not_leave_is_replaced_by_a_copy_of_another_one() 
     assert_eq!(found(&mut cluster, 25_000, &[]), Err(Code::Frozen), "it is being moved");
 
     // Now a new replica replaces the corrupt one.
-    let joined = repair_target_v13(&cluster.state, handle, epoch, 1).unwrap();
+    let joined = repair_target_v13(cluster.state.contents(), handle, epoch, 1).unwrap();
     assert!(!before.members.contains(&joined));
     cluster.apply(Command::Copy { handle, epoch, target: joined, replaces: Some(corrupt) });
-    let attempt = cluster.state.repair(handle).unwrap().attempt;
+    let attempt = cluster.state.storage().repair(handle).unwrap().attempt;
     cluster.apply(Command::Join { handle, epoch, replica: joined, attempt });
-    assert_eq!(cluster.state.config(handle).unwrap().members, [other, joined]);
+    assert_eq!(cluster.state.storage().config(handle).unwrap().members, [other, joined]);
 }
 
 #[test]

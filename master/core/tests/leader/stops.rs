@@ -20,12 +20,13 @@ fn stops(cluster: &Cluster, masters: &str) -> StopCheck {
         behind_ms: (letter == 's').then_some(6000),
     };
     let masters = Members { leader: 1, all: (1..).zip(masters.chars().map(member)).collect() };
-    let live = cluster.state.all_stores().filter(|(_, store)| store.session().is_some()).map(|(id, _)| id);
+    let live =
+        cluster.state.storage().all_stores().filter(|(_, store)| store.session().is_some()).map(|(id, _)| id);
     StopCheck::new(cluster.state.clone(), live.collect(), masters, cluster.state.clock_ns())
 }
 
 fn server(cluster: &Cluster, store: StoreId) -> ServerId {
-    cluster.state.store(store).unwrap().server
+    cluster.state.storage().store(store).unwrap().server
 }
 
 fn verdict(cluster: &Cluster, store: StoreId) -> StopVerdict {
@@ -146,7 +147,7 @@ fn no_chunkserver_waits_for_a_repair_that_has_no_space() {
     let full = *config.members.iter().find(|id| **id != config.primary).unwrap();
     cluster.remove(&config, full);
     assert_eq!(verdict(&cluster, config.primary).cost, Avoidable);
-    let capacity = cluster.state.store(full).unwrap().register.capacity;
+    let capacity = cluster.state.storage().store(full).unwrap().register.capacity;
     cluster.apply(Command::Usage { stores: vec![(full, capacity, capacity)] });
     assert_eq!(verdict(&cluster, config.primary).cost, Unavoidable);
 }

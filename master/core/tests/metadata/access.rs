@@ -126,7 +126,7 @@ fn entries_can_be_repeated_and_survive_an_image() {
         assert_eq!(tell(&mut d, AccessCommand::Remove { who }), MasterReply::Done);
         assert_eq!(tell(&mut d, AccessCommand::Remove { who }), MasterReply::Done);
         d.state = d.reread();
-        assert!(d.state.is_removed(&member(who, 50 + n as u8)));
+        assert!(d.state.callers().is_removed(&member(who, 50 + n as u8)));
     }
     assert_eq!(d.state.access().list_for_stores().removed_masters, [2]);
     // No number is given again.
@@ -216,9 +216,9 @@ fn callers_may_do_what_their_certificate_allows_and_nothing_else() {
     assert!(d.state.access().authorize(&member(brief, 44), Read, later).is_err(), "its time is over");
 
     // A master whose state is old refuses only what it knows to be wrong.
-    assert!(!d.state.is_removed(&member(Principal::Master(9), 19)), "it may have joined since");
-    assert!(d.state.is_removed(&member(gone, 43)));
-    assert!(!d.state.is_removed(&member(Principal::Master(1), 12)), "it may have a new key since");
+    assert!(!d.state.callers().is_removed(&member(Principal::Master(9), 19)), "it may have joined since");
+    assert!(d.state.callers().is_removed(&member(gone, 43)));
+    assert!(!d.state.callers().is_removed(&member(Principal::Master(1), 12)), "it may have a new key since");
 
     let new = Driver::new();
     let refused = new.state.access().authorize(&member(Principal::Server(CS1), 21), Server, 0).unwrap_err();
@@ -285,12 +285,12 @@ fn a_chunkserver_speaks_only_for_its_own_stores() {
     let epoch = chunk.config.epoch;
     let primary = chunk.config.primary;
     let other = *stores.iter().find(|store| **store != primary).unwrap();
-    let owner = |store: StoreId| d.state.store(store).unwrap().server;
+    let owner = |store: StoreId| d.state.storage().store(store).unwrap().server;
     let stranger = |store| if owner(store) == CS1 { CS2 } else { CS1 };
 
     let session = SessionId(1);
     let requests = |store: StoreId| {
-        let uuid = d.state.store(store).unwrap().register.uuid;
+        let uuid = d.state.storage().store(store).unwrap().register.uuid;
         let beat =
             StoreHeartbeat { store, session, capacity: 1, used: 0, confirmed: vec![], table: 0, snapshot: 0 };
         vec![
@@ -320,11 +320,18 @@ fn a_chunkserver_speaks_only_for_its_own_stores() {
         ]
     };
     for request in requests(primary) {
-        assert_eq!(d.state.authorize_store_request(owner(primary), &request), Ok(()), "{request:?}");
-        assert!(d.state.authorize_store_request(stranger(primary), &request).is_err(), "{request:?}");
+        assert_eq!(
+            d.state.storage().authorize_store_request(owner(primary), &request),
+            Ok(()),
+            "{request:?}"
+        );
+        assert!(
+            d.state.storage().authorize_store_request(stranger(primary), &request).is_err(),
+            "{request:?}"
+        );
     }
     let refused = |request: &StoreRequest| {
-        d.state.authorize_store_request(owner(other), request).err().map(|why| why.code)
+        d.state.storage().authorize_store_request(owner(other), request).err().map(|why| why.code)
     };
     let join = |epoch| StoreRequest::Join { store: other, handle, epoch, replica: other, attempt: 1 };
     assert_eq!(refused(&join(epoch)), Some(Code::NotPrimary));
@@ -337,25 +344,28 @@ fn a_chunkserver_speaks_only_for_its_own_stores() {
 fn a_store_passes_to_another_chunkserver_only_while_it_has_no_lease() {
     let mut d = closed();
     let store = register_by(&mut d, CS1, 0).unwrap();
-    let uuid = d.state.store(store).unwrap().register.uuid;
+    let uuid = d.state.storage().store(store).unwrap().register.uuid;
     let hand_over = |from, to| AccessCommand::HandOver { store: uuid, from, to };
     assert_eq!(code(&tell(&mut d, hand_over(CS1, CS2))), Some(Code::StoreInUse), "a copy of its directory");
     let joins = |n| admit(n, Role::Server { stores: vec![uuid] }, None);
     assert_eq!(code(&tell(&mut d, joins(70))), Some(Code::StoreInUse));
-    let session = d.state.store(store).unwrap().session().unwrap();
+    let session = d.state.storage().store(store).unwrap().session().unwrap();
     d.apply(Command::StoreDown { store, session });
     assert_eq!(code(&tell(&mut d, hand_over(CS2, CS1))), None, "CS1 has it already");
-    assert_eq!(d.state.store(store).unwrap().server, CS1);
+    assert_eq!(d.state.storage().store(store).unwrap().server, CS1);
     d.mutate(Mutation::Drain { server: CS1, on: true });
     d.mutate(Mutation::Maintain { server: CS1, ms: 1000 });
     let announced = |d: &Driver| {
-        (d.state.draining().count(), d.state.stores().maintained_servers(d.state.clock_ns()).count())
+        (
+            d.state.storage().draining().count(),
+            d.state.storage().stores().maintained_servers(d.state.clock_ns()).count(),
+        )
     };
     assert_eq!(announced(&d), (1, 1));
     assert_eq!(tell(&mut d, hand_over(CS1, CS2)), MasterReply::Done);
-    assert_eq!(d.state.store(store).unwrap().server, CS2);
+    assert_eq!(d.state.storage().store(store).unwrap().server, CS2);
     assert_eq!(announced(&d), (0, 0), "CS1 has no stores");
-    let session = |d: &Driver| d.state.store(store).unwrap().session();
+    let session = |d: &Driver| d.state.storage().store(store).unwrap().session();
     assert_eq!(code(&tell(&mut d, hand_over(CS1, CS1))), Some(Code::WrongStore));
     assert_eq!(register_by(&mut d, CS1, 0), Err(Code::WrongStore));
     assert_eq!(register_by(&mut d, CS2, 0), Ok(store));
@@ -634,7 +644,7 @@ fn a_permissive_cluster_serves_callers_without_a_certificate_but_lets_none_in_fo
     };
     assert_eq!(plain(&mut d, 0), None);
     assert_eq!(code(&tell(&mut d, admit(50, client(true, false, None), None))), Some(Code::Busy));
-    let first = d.state.store(StoreId(1)).unwrap().server;
+    let first = d.state.storage().store(StoreId(1)).unwrap().server;
     assert_eq!(code(&tell(&mut d, enroll(77, 21))), Some(Code::NotFound));
     for _ in 0..2 {
         assert_eq!(admitted(&tell(&mut d, enroll(1, 21))), Principal::Server(first));

@@ -9,7 +9,7 @@ use common::{ClusterId, Code, FileId, RequestId};
 use master_core::{Command, Reply};
 
 fn id(d: &Driver, path: &str) -> FileId {
-    d.state.stat(path.as_bytes()).unwrap().file
+    d.state.lookup().stat(path.as_bytes()).unwrap().file
 }
 
 fn manage(path: &str, change: SnapshotChange) -> Mutation {
@@ -62,7 +62,14 @@ fn cluster(is_copy: bool) -> Driver {
 }
 
 fn is_disturbed(d: &Driver) -> bool {
-    d.state.snapshots_of(None, ClusterId(1), id(d, "/in"), 0).unwrap().state.transfer.unwrap().is_disturbed
+    d.state
+        .trees()
+        .snapshots_of(None, ClusterId(1), id(d, "/in"), 0)
+        .unwrap()
+        .state
+        .transfer
+        .unwrap()
+        .is_disturbed
 }
 
 #[test]
@@ -108,7 +115,7 @@ fn a_change_of_others_is_refused_in_a_copy_and_disturbs_any_other_transfer() {
 fn a_copy_ignores_the_time_of_a_refused_write_and_notices_an_append() {
     let mut copy = cluster(true);
     assert_eq!(by_receiver(&mut copy, 1, create("/in/open", true)), None);
-    let before = copy.state.stat(b"/in/open").unwrap();
+    let before = copy.state.lookup().stat(b"/in/open").unwrap();
     let report = |length: Option<u64>| {
         let open = before.open.zip(length);
         Mutation::ReportWrites {
@@ -117,7 +124,7 @@ fn a_copy_ignores_the_time_of_a_refused_write_and_notices_an_append() {
     };
     copy.mutate(report(None));
     copy.mutate(report(Some(0)));
-    assert_eq!(copy.state.stat(b"/in/open").unwrap(), before);
+    assert_eq!(copy.state.lookup().stat(b"/in/open").unwrap(), before);
     assert!(!is_disturbed(&copy));
 
     copy.mutate(report(Some(1)));
@@ -164,9 +171,9 @@ fn only_the_receiver_passes_on_settings_and_only_to_a_new_directory() {
 #[test]
 fn the_chunks_of_a_deleted_snapshot_are_neither_named_nor_cloned() {
     let mut d = cluster(false);
-    let handle = d.state.stat(b"/out/f").unwrap().open.unwrap();
+    let handle = d.state.lookup().stat(b"/out/f").unwrap().open.unwrap();
     d.mutate(Mutation::Snapshot { path: "/out".into(), name: "s".into() });
-    let snapshot = d.state.last_snapshot();
+    let snapshot = d.state.history().last_snapshot();
     assert!(d.state.answer(None, MasterRequest::Config { handle, snapshot }).is_ok());
     d.mutate(Mutation::DeleteSnapshot { path: "/out".into(), name: "s".into() });
     assert!(d.state.answer(None, MasterRequest::Config { handle, snapshot }).is_err());

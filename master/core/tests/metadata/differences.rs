@@ -29,8 +29,8 @@ impl Model {
         let mut unseen = vec![String::new()];
         while let Some(path) = unseen.pop() {
             let whole = format!("{top}/{path}").into_bytes();
-            let attr = state.stat(&whole).unwrap();
-            if let Ok(MasterReply::Entries { entries, .. }) = state.list(&whole, b"", 1000) {
+            let attr = state.lookup().stat(&whole).unwrap();
+            if let Ok(MasterReply::Entries { entries, .. }) = state.lookup().list(&whole, b"", 1000) {
                 unseen.extend(entries.iter().map(|entry| format!("{path}{}/", entry.name.escape_ascii())));
             }
             model.inodes.insert(attr.file, (attr.uid, writes.get(&attr.file).copied().unwrap_or(0)));
@@ -92,31 +92,31 @@ impl Model {
 }
 
 fn id(d: &Driver, path: &str) -> FileId {
-    d.state.stat(path.as_bytes()).unwrap().file
+    d.state.lookup().stat(path.as_bytes()).unwrap().file
 }
 
 fn differences(state: &Metadata, base: TreeVersion, goal: TreeVersion) -> Vec<Difference> {
-    let query = DifferenceQuery { directory: state.stat(b"/in").unwrap().file, base, goal };
+    let query = DifferenceQuery { directory: state.lookup().stat(b"/in").unwrap().file, base, goal };
     let mut all = vec![];
-    state.check_comparison(None, &query).unwrap();
+    state.contents().check_comparison(None, &query).unwrap();
     let mut add = |difference| {
         all.push(difference);
         Ok(())
     };
-    state.compare(&query).list(&mut add).unwrap();
+    state.contents().compare(&query).list(&mut add).unwrap();
     all
 }
 
 fn snapshot(d: &mut Driver, path: &str, name: &str) -> u64 {
     assert_eq!(code(&d.mutate(Mutation::Snapshot { path: path.into(), name: name.into() })), None);
-    d.state.last_snapshot()
+    d.state.history().last_snapshot()
 }
 
 /// A primary writes to a file. The masters learn of nothing but the fork.
 fn write(d: &mut Driver, path: &[u8]) -> Option<FileId> {
-    let attr = d.state.stat(path).ok()?;
+    let attr = d.state.lookup().stat(path).ok()?;
     let handle = attr.open?;
-    let epoch = d.state.config(handle).unwrap().epoch;
+    let epoch = d.state.storage().config(handle).unwrap().epoch;
     if let Reply::Store(StoreReply::Fork { to: Some(to), .. }) = d.apply(Command::Fork { handle, epoch }) {
         d.apply(Command::Forked { handle, epoch, to: to.handle, length: 0 });
     }
@@ -190,7 +190,7 @@ fn the_difference_turns_any_version_into_any_other() {
 #[test]
 fn a_seal_a_late_report_and_an_upload_are_no_changes() {
     let mut d = cluster();
-    let handle = d.state.stat(b"/in/f").unwrap().open.unwrap();
+    let handle = d.state.lookup().stat(b"/in/f").unwrap().open.unwrap();
     let base = TreeVersion::Snapshot(snapshot(&mut d, "/in", "base"));
     d.mutate(Mutation::ReportLength { handle, length: 5 });
     d.apply(Command::Seal { handle, epoch: Epoch::first(0), length: 9 });
@@ -205,11 +205,11 @@ fn a_limited_client_compares_only_snapshots_within_its_directory() {
         [snapshot(&mut d, "/x", "own"), snapshot(&mut d, "/", "above")].map(TreeVersion::Snapshot);
     let check = |path, base| {
         let query = DifferenceQuery { directory: id(&d, path), base, goal: TreeVersion::Live };
-        d.state.check_comparison(Some(&by), &query).err().map(|refusal| refusal.code)
+        d.state.contents().check_comparison(Some(&by), &query).err().map(|refusal| refusal.code)
     };
     assert_eq!([check("/x", own), check("/x", above)], [None, Some(Code::NotFound)]);
     assert_eq!([check("/", above), check("/out", TreeVersion::Empty)], [Some(Code::NoSuchFileId); 2]);
-    assert!(d.state.snapshots_of(Some(&by), ClusterId(1), id(&d, "/out"), 0).is_err());
+    assert!(d.state.trees().snapshots_of(Some(&by), ClusterId(1), id(&d, "/out"), 0).is_err());
     let change = Box::new(SnapshotChange::DeleteByForce { snapshot: "own".into() });
     let refused = d.mutate_for(by.client, Mutation::ManageSnapshots { path: "/x".into(), change });
     assert_eq!(code(&refused), Some(Code::NoRight));
@@ -230,7 +230,7 @@ fn a_schedule_deletes_only_its_own_snapshots_that_are_not_held() {
     manage(&mut d, SnapshotChange::Schedule(Schedule([2, 1, 0])));
     for hour in 20..27 {
         d.wall_ns = hour * HOUR_NS;
-        for (directory, interval) in d.state.due_snapshots(d.wall_ns) {
+        for (directory, interval) in d.state.trees().due_snapshots(d.wall_ns) {
             // Two leaders may propose the same snapshot.
             for leader in ["", "-again"] {
                 let name = format!("{}-{hour}{leader}", interval.name()).into();
@@ -246,7 +246,7 @@ fn a_schedule_deletes_only_its_own_snapshots_that_are_not_held() {
     let names =
         Vec::from_iter(all_snapshots(&d).snapshots.iter().map(|it| it.name.escape_ascii().to_string()));
     assert_eq!(names, ["hourly-by-hand", "hourly-21", "daily-24", "hourly-25", "hourly-26"]);
-    assert!(d.state.due_snapshots(25 * HOUR_NS).is_empty(), "a clock that goes back repeats an hour");
+    assert!(d.state.trees().due_snapshots(25 * HOUR_NS).is_empty(), "a clock that goes back repeats an hour");
 }
 
 #[test]

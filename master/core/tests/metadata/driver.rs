@@ -69,14 +69,14 @@ impl Driver {
     /// A change by a client that is limited to a directory.
     pub fn mutate_for(&mut self, client: ClientNumber, mutation: Mutation) -> MasterReply {
         let request = |seq| RequestId { client: ClientId(2), seq };
-        if !self.state.is_answered(request(self.limited_seq)) {
+        if !self.state.journal().is_answered(request(self.limited_seq)) {
             // The masters have forgotten it, so it begins again.
             self.limited_seq = 0;
         }
         let seq = self.limited_seq + 1;
         let command = Command::MutateFor { client, request: request(seq), lowest: seq, mutation };
         let Reply::Client(reply) = self.apply(command) else { unreachable!() };
-        if self.state.is_answered(request(seq)) {
+        if self.state.journal().is_answered(request(seq)) {
             self.limited_seq = seq;
         }
         reply
@@ -92,7 +92,7 @@ impl Driver {
 
     /// The planner's view of the stores, of which those that are down count as dead.
     pub fn store_view(&self) -> StoreView {
-        let stores = || self.state.all_stores();
+        let stores = || self.state.storage().all_stores();
         let dead: BTreeSet<StoreId> =
             stores().filter(|(_, store)| store.session().is_none()).map(|(id, _)| id).collect();
         let strip_capable = stores().map(|(id, _)| id).collect();

@@ -40,7 +40,7 @@ fn story(state: &Metadata, viewer: EventViewer) -> Vec<String> {
     let mut lines = vec![];
     let mut query = EventQuery::default();
     loop {
-        let page = state.events().page(viewer, query);
+        let page = state.journal().events().page(viewer, query);
         lines.extend(page.events.iter().map(|event| event.note.to_string()));
         if !page.has_more {
             return lines;
@@ -116,6 +116,7 @@ fn a_flapping_disk_and_a_hostile_client_do_not_push_the_others_out() {
     assert_eq!(story.iter().filter(|line| line.starts_with("user")).count(), 3001);
     let last = d
         .state
+        .journal()
         .events()
         .page(EventViewer::Administrator, EventQuery { newest_max: Some(2), ..EventQuery::default() });
     assert_eq!(Vec::from_iter(last.events.iter().map(|event| &*event.note.actor)), ["", "user3000"]);
@@ -159,7 +160,7 @@ fn a_full_quota_is_one_problem_under_any_name() {
     let mut watch = ProblemWatch::default();
     let mut notes = vec![];
     for n in 0..5 {
-        let report = d.state.health().findings(&Default::default());
+        let report = HealthCheck::new(&d.state).findings(&Default::default());
         notes.extend(
             [(); 2].iter().flat_map(|()| watch.on_report(&report)).filter(|note| note.code == "QUOTA_LOW"),
         );

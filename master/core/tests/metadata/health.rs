@@ -11,14 +11,14 @@ use common::wire::client_master::{Mutation, Policy, Quota, ReplicaCount};
 use master_core::{Command, Metadata};
 
 fn down(d: &mut Driver, id: StoreId) {
-    let session = d.state.store(id).unwrap().session().unwrap();
+    let session = d.state.storage().store(id).unwrap().session().unwrap();
     d.apply(Command::StoreDown { store: id, session });
 }
 
 /// (live, want, chunks), the fewest live replicas first.
 fn counts(state: &Metadata) -> Vec<(u8, u8, u64)> {
-    let is_up = |id| state.store(id).is_some_and(|s| s.session().is_some());
-    let counts = state.replica_counts(is_up).into_iter();
+    let is_up = |id| state.storage().store(id).is_some_and(|s| s.session().is_some());
+    let counts = state.storage().replica_counts(is_up).into_iter();
     counts.map(|ReplicaCount { live, want, chunks }| (live, want, chunks)).collect()
 }
 
@@ -35,7 +35,7 @@ fn chunks_are_counted_by_their_live_replicas_at_once() {
     d.mutate(create("/one/a", true));
     assert_eq!(counts(&d.state), [(1, 1, 1), (3, 3, 20)]);
     assert_eq!(d.state.inode_and_chunk_counts().2, 0);
-    let config = d.state.config(common::ChunkHandle::new(0, 21)).unwrap();
+    let config = d.state.storage().config(common::ChunkHandle::new(0, 21)).unwrap();
     let others: Vec<StoreId> = (1..=3).map(StoreId).filter(|id| *id != config.primary).collect();
     down(&mut d, others[0]);
     assert_eq!(counts(&d.state), [(1, 1, 1), (2, 3, 20)]);
@@ -43,11 +43,11 @@ fn chunks_are_counted_by_their_live_replicas_at_once() {
     assert_eq!(counts(&d.state), [(1, 1, 1), (1, 3, 20)]);
     down(&mut d, config.primary);
     assert_eq!(counts(&d.state), [(0, 1, 1), (0, 3, 20)]);
-    assert_eq!((d.state.inode_and_chunk_counts().2, d.state.health().lost_chunks()), (21, 0));
+    assert_eq!((d.state.inode_and_chunk_counts().2, HealthCheck::new(&d.state).lost_chunks()), (21, 0));
     // Derived values are the same after decoding.
     assert_eq!(counts(&d.reread()), counts(&d.state));
     d.mutate(Mutation::DeclareLost { store: config.primary });
-    assert_eq!(d.state.health().lost_chunks(), 1);
+    assert_eq!(HealthCheck::new(&d.state).lost_chunks(), 1);
     d.mutate(Mutation::Unlink {
         path: b"/three".into(),
         recursive: true,
@@ -59,8 +59,9 @@ fn chunks_are_counted_by_their_live_replicas_at_once() {
 #[test]
 fn the_maintenance_of_a_master_ends_by_itself() {
     let mut d = Driver::new();
-    let announced =
-        |d: &Driver, later_ns| d.state.stores().maintained_masters(d.state.clock_ns() + later_ns).count();
+    let announced = |d: &Driver, later_ns| {
+        d.state.storage().stores().maintained_masters(d.state.clock_ns() + later_ns).count()
+    };
     d.mutate(Mutation::MaintainMaster { id: 2, ms: 1000 });
     d.mutate(Mutation::MaintainMaster { id: 3, ms: 60_000 });
     d.mutate(Mutation::MaintainMaster { id: 4, ms: u64::MAX });
@@ -75,7 +76,7 @@ fn only_live_stores_remain_when_one_is_declared_lost() {
     d.servers(&["r1", "r2", "r3"], |_| 0);
     d.mutate(create("/f", true));
     let without = |d: &Driver| {
-        let remaining = d.state.impact_of_losing(StoreId(2)).unwrap();
+        let remaining = d.state.contents().impact_of_losing(StoreId(2)).unwrap();
         (remaining.loss.single, remaining.unreadable, remaining.loss.lost, remaining.down)
     };
     assert_eq!(without(&d), (0, 0, 0, vec![]));
@@ -98,14 +99,14 @@ fn the_fullest_racks_and_the_quota_limit_the_free_space() {
         Command::Usage { stores }
     };
     d.apply(usage([0, 0, 0]));
-    let space = d.state.space_at(b"/").unwrap();
+    let space = d.state.contents().space_at(b"/").unwrap();
     assert_eq!((space.total, space.free), (95 * GIB, 95 * GIB));
     // Two racks have much space, but there is none for a third replica.
     d.apply(usage([95 * GIB, 0, 10 * GIB]));
-    assert_eq!(d.state.space_at(b"/").unwrap().free, 0);
+    assert_eq!(d.state.contents().space_at(b"/").unwrap().free, 0);
     d.apply(usage([0, 0, 0]));
     d.mutate(Mutation::Mkdir { path: b"/q".into(), parents: true, mode: 0o755, owner: Default::default() });
     d.mutate(Mutation::SetQuota { path: b"/q".into(), quota: Quota { entries: None, bytes: Some(5 * GIB) } });
-    let space = d.state.space_at(b"/q").unwrap();
+    let space = d.state.contents().space_at(b"/q").unwrap();
     assert_eq!((space.total, space.free), (5 * GIB, 5 * GIB));
 }

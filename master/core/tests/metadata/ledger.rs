@@ -98,18 +98,19 @@ impl Cluster {
     }
 
     fn attr(&self, file: FileId) -> Option<Attr> {
-        self.d.state.stat(&inode_path(file)).ok()
+        self.d.state.lookup().stat(&inode_path(file)).ok()
     }
 
     /// Writes to a file as a mount does, until it has this length or is refused. Returns the length that it
     /// has then.
     fn grow(&mut self, file: FileId, wanted: u64) -> u64 {
         loop {
-            let Ok(MasterReply::Layout { chunks, count }) = self.d.state.layout(file, 0, 1000) else {
+            let Ok(MasterReply::Layout { chunks, count }) = self.d.state.contents().layout(file, 0, 1000)
+            else {
                 panic!()
             };
             let last = chunks.last().expect("it has a chunk");
-            let length = self.d.state.attr(file).chunk_bytes.min(wanted - last.start);
+            let length = self.d.state.lookup().attr(file).chunk_bytes.min(wanted - last.start);
             let handle = last.config.handle;
             let epoch = last.config.epoch;
             self.d.apply(Command::Seal { handle, epoch, length });
@@ -131,13 +132,14 @@ impl Cluster {
         self.d.ahead_ns += ms * NS_PER_MS;
         let now_ns = self.d.state.clock_ns() + ms * NS_PER_MS;
         let claimed_ns = report_cutoff_ns(now_ns, u64::MAX);
-        let finding = self.search.run_round(&self.d.state, claimed_ns);
-        for reclaim in
-            [self.d.state.reclaim_for_quotas(claimed_ns), finding.reclaim.clone()].into_iter().flatten()
+        let finding = self.search.run_round(self.d.state.contents(), claimed_ns);
+        for reclaim in [self.d.state.namespace().reclaim_for_quotas(claimed_ns), finding.reclaim.clone()]
+            .into_iter()
+            .flatten()
         {
             self.d.apply(Command::Reclaim(reclaim));
         }
-        let trash_ns = self.d.state.trash_cutoff_ns(now_ns, claimed_ns);
+        let trash_ns = self.d.state.namespace().trash_cutoff_ns(now_ns, claimed_ns);
         let before =
             ExpiryCutoffs { trash_ns, orphans_ns: orphan_cutoff_ns(now_ns, false), ..Default::default() };
         self.d.apply(Command::Expire { before, budget: 1000 });
@@ -152,12 +154,12 @@ impl Cluster {
     }
 
     fn free(&self, path: &str) -> u64 {
-        self.d.state.space_at(path.as_bytes()).unwrap().free
+        self.d.state.contents().space_at(path.as_bytes()).unwrap().free
     }
 
     /// The accounts of a directory with a quota, or of the cluster for an empty path.
     fn accounts(&self, path: &str) -> Accounts {
-        let page = self.d.state.accounts(None, FileId(0), 100, self.d.state.clock_ns());
+        let page = self.d.state.trees().accounts(None, FileId(0), 100, self.d.state.clock_ns());
         let found = page.quotas.iter().find(|item| item.path == path.as_bytes()).map(|item| item.accounts);
         if path.is_empty() { page.cluster } else { found }.expect("it has a quota")
     }

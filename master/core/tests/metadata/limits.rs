@@ -310,7 +310,9 @@ impl Run {
             }
             MasterRequest::Snapshots { after, limit } => {
                 let mut all = copy.state.list_snapshots(*after, 1000);
-                all.retain(|snapshot| copy.state.stat(&snapshot.path).is_ok_and(|attr| seen.has(attr.file)));
+                all.retain(|snapshot| {
+                    copy.state.lookup().stat(&snapshot.path).is_ok_and(|attr| seen.has(attr.file))
+                });
                 all.truncate(*limit as usize);
                 self.certain(Ok(MasterReply::Snapshots(all)))
             }
@@ -342,7 +344,11 @@ impl Run {
             MasterRequest::Mutate {
                 mutation: Mutation::AddChunk { file, declare: Some(_), .. } | Mutation::Publish { file, .. },
                 ..
-            } if copy.chunks(*file).last().is_some_and(|last| copy.state.snapshot_needs(*last)) => {
+            } if copy
+                .chunks(*file)
+                .last()
+                .is_some_and(|last| copy.state.contents().snapshot_needs(*last)) =>
+            {
                 return None;
             }
             _ => copy.ask(None, request),

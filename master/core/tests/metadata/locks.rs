@@ -52,7 +52,7 @@ fn a_client_gets_the_whole_file_while_nobody_else_claims_a_part() {
     let mut d = Driver::new();
     d.servers(&["a", "b", "c"], |_| 0);
     d.mutate(create("/f", true));
-    let f = of(d.state.stat(b"/f").unwrap().file.0, false);
+    let f = of(d.state.lookup().stat(b"/f").unwrap().file.0, false);
     let ours = range(0, 9, true);
     assert_eq!(
         code(&d.mutate(claim(FIRST, f, ours))),
@@ -185,9 +185,13 @@ fn a_fenced_client_keeps_its_claims_but_cannot_use_them() {
         let holder = ids.holder();
         assert_eq!(code(&d.mutate(keep(holder, file, &[], false))), Some(Code::ClientEnded));
         d.mutate(Mutation::EndLocks { holder });
-        assert_eq!(d.state.locks().claimed_by(holder), [file], "its writes can still be on their way");
+        assert_eq!(
+            d.state.sharing().locks().claimed_by(holder),
+            [file],
+            "its writes can still be on their way"
+        );
         d.apply(Command::EndLocks { holder });
-        assert_eq!(d.state.locks().claimed_by(holder), []);
+        assert_eq!(d.state.sharing().locks().claimed_by(holder), []);
         assert!(
             d.reread().locks().fences().covering(ids.next().id(7)).is_some(),
             "the fence outlives the holder"
@@ -200,7 +204,7 @@ fn a_change_under_locks_takes_effect_only_while_they_are_held() {
     let mut d = Driver::new();
     d.servers(&["a", "b", "c"], |_| 0);
     d.mutate(create("/f", false));
-    let file = d.state.stat(b"/f").unwrap().file;
+    let file = d.state.lookup().stat(b"/f").unwrap().file;
     let truncate = |chunks: &[_]| {
         Mutation::Truncate { file, length: 0 }.only_if(Condition::Epochs(chunks.iter().copied().collect()))
     };
@@ -225,7 +229,7 @@ fn a_late_change_does_not_undo_a_newer_mode_or_owner() {
     d.servers(&["a", "b", "c"], |_| 0);
     d.mutate(create("/f", false));
     d.mutate(begin(FIRST));
-    let file = d.state.stat(b"/f").unwrap().file;
+    let file = d.state.lookup().stat(b"/f").unwrap().file;
     let set = |mode, uid| Mutation::SetAttr {
         path: "/f".into(),
         mode: Some(mode),
@@ -245,6 +249,6 @@ fn a_late_change_does_not_undo_a_newer_mode_or_owner() {
         let change = set(mode, None).only_if(Condition::Rights(assumed));
         assert_eq!(code(&d.mutate(change.clone())), refusal);
         assert_eq!(code(&d.mutate(change.only_if(Condition::Holder(FIRST)))), refusal);
-        assert_eq!(d.state.stat(b"/f").unwrap().mode, left);
+        assert_eq!(d.state.lookup().stat(b"/f").unwrap().mode, left);
     }
 }

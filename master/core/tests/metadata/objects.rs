@@ -89,7 +89,7 @@ impl Objects {
     }
 
     fn attr(&self, path: &str) -> Option<Attr> {
-        self.d.state.stat(path.as_bytes()).ok()
+        self.d.state.lookup().stat(path.as_bytes()).ok()
     }
 
     fn id(&self, path: &str) -> FileId {
@@ -318,7 +318,7 @@ fn attributes_are_replaced_and_others_stay() {
     o.send(PutObject { tag: None, ..with(&o, "a", Source::Present, &[("user.s3.b", "4")]) }).unwrap();
     let moved = o.put_from("x/c", Source::Moved { from: "a".into() }).unwrap();
     assert_eq!((moved.tag, o.keys("")), (Some(TAG), vec!["x/c".into()]));
-    assert_eq!(o.d.state.xattrs(b"/b/x/c"), Ok(attributes(&[("user.s3.b", "4"), ("user.t", "3")])));
+    assert_eq!(o.d.state.trees().xattrs(b"/b/x/c"), Ok(attributes(&[("user.s3.b", "4"), ("user.t", "3")])));
     let acl = with(&o, "b", Source::Empty, &[("system.posix_acl_access", "")]);
     assert_eq!(refusal(o.send(acl)), Some(Code::BadName));
     assert_eq!(refusal(o.put_from("a", Source::Present)), Some(Code::NotFound));
@@ -437,12 +437,12 @@ fn a_replaced_object_stays_for_its_readers_or_goes_into_the_trash() {
     let old = o.put("x/a", 7).unwrap().version.file;
     o.put("x/a", 8).unwrap();
     assert_eq!(
-        (o.d.state.orphans_among(&[old]), o.d.state.list_trash((0, FileId(0)), 9)),
+        (o.d.state.trees().orphans_among(&[old]), o.d.state.list_trash((0, FileId(0)), 9)),
         (vec![old], vec![])
     );
     assert_eq!(o.delete_one(Deletion::Unnamed(old)), None);
     assert_eq!(refusal(o.put_from("b", Source::File { file: old, length: 7 })), Some(Code::NoSuchFileId));
-    assert!(o.d.state.layout(old, 0, 9).is_ok());
+    assert!(o.d.state.contents().layout(old, 0, 9).is_ok());
     o.trash = true;
     o.delete("x/a");
     o.d.apply(Command::Expire { before: ExpiryCutoffs::default(), budget: 100 });

@@ -83,19 +83,19 @@ fn put(d: &mut Driver, path: &str) -> ChunkHandle {
 }
 
 fn id(d: &Driver, path: &str) -> FileId {
-    d.state.stat(path.as_bytes()).unwrap().file
+    d.state.lookup().stat(path.as_bytes()).unwrap().file
 }
 
 fn bytes(d: &Driver, path: &str) -> u64 {
-    d.state.usage_of(path.as_bytes()).unwrap().bytes
+    d.state.trees().usage_of(path.as_bytes()).unwrap().bytes
 }
 
 /// The number of replicas that a chunk wants.
 fn wish(d: &Driver, handle: ChunkHandle) -> u8 {
-    d.state.chunk(handle).unwrap().replication
+    d.state.storage().chunk(handle).unwrap().replication
 }
 
 /// The path by which messages name the file of a chunk.
 fn shown_path(d: &Driver, handle: ChunkHandle) -> Option<String> {
-    Some(String::from_utf8(d.state.explain_chunk(handle).ok()?.path?).unwrap())
+    Some(String::from_utf8(d.state.contents().explain_chunk(handle).ok()?.path?).unwrap())
 }

@@ -108,16 +108,16 @@ fn suspicion_maintenance_and_the_end_of_clients_take_effect() {
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
     d.apply(Command::Suspect { store: StoreId(1), suspected: true });
-    assert!(d.state.store(StoreId(1)).expect("it has registered").suspected);
+    assert!(d.state.storage().store(StoreId(1)).expect("it has registered").suspected);
     assert_eq!(d.mutate(Mutation::Maintain { server: ServerId(1), ms: 1000 }), MasterReply::Done);
     let now = d.state.clock_ns();
-    assert_eq!(d.state.stores().maintained_servers(now).count(), 1);
-    assert_eq!(d.state.stores().maintained_servers(now + 1_000_000_000).count(), 0, "it is over");
+    assert_eq!(d.state.storage().stores().maintained_servers(now).count(), 1);
+    assert_eq!(d.state.storage().stores().maintained_servers(now + 1_000_000_000).count(), 0, "it is over");
     let holder = ClientId(7);
     d.mutate(Mutation::BeginLocks { holder, name: "a".into() });
-    assert!(d.state.locks().is_holder(holder));
+    assert!(d.state.sharing().locks().is_holder(holder));
     d.mutate(Mutation::EndLocks { holder });
-    assert!(!d.state.locks().is_holder(holder));
+    assert!(!d.state.sharing().locks().is_holder(holder));
     assert_eq!(d.mutate(Mutation::EndClient), MasterReply::Done);
     assert_eq!(d.reread().rules(), RULES);
 }

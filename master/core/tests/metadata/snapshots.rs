@@ -40,8 +40,10 @@ fn below(files: &Files, dir: &str) -> Files {
 }
 
 fn chunk_of(d: &Driver, path: &str) -> ChunkHandle {
-    let attr = d.state.stat(path.as_bytes()).unwrap_or_else(|e| panic!("{path}: {e}"));
-    let Ok(MasterReply::Layout { chunks, .. }) = d.state.layout(attr.file, 0, 10) else { panic!("{path}") };
+    let attr = d.state.lookup().stat(path.as_bytes()).unwrap_or_else(|e| panic!("{path}: {e}"));
+    let Ok(MasterReply::Layout { chunks, .. }) = d.state.contents().layout(attr.file, 0, 10) else {
+        panic!("{path}")
+    };
     chunks[0].config.handle
 }
 
@@ -50,7 +52,7 @@ impl Model {
     fn write(&mut self, d: &mut Driver, path: &str, rng: &mut StdRng) {
         let handle = chunk_of(d, path);
         loop {
-            let epoch = d.state.config(handle).unwrap().epoch;
+            let epoch = d.state.storage().config(handle).unwrap().epoch;
             match d.apply(Command::Fork { handle, epoch }) {
                 Reply::Store(StoreReply::Fork { to: None, .. }) => break,
                 // The file was truncated while a snapshot needed the chunk, and the snapshot is deleted now.
@@ -66,7 +68,7 @@ impl Model {
                     self.chunks.insert(to.handle, held);
                     d.apply(Command::Forked { handle, epoch, to: to.handle, length: held.length });
                     assert!(
-                        d.state.config(handle).unwrap().epoch > epoch,
+                        d.state.storage().config(handle).unwrap().epoch > epoch,
                         "the new epoch makes readers of the snapshot ask again"
                     );
                 }
@@ -78,7 +80,7 @@ impl Model {
         let mut chunk = self.chunks[&handle];
         held.bytes = self.next;
         chunk.bytes = self.next;
-        if d.state.config(handle).unwrap().sealed.is_none() {
+        if d.state.storage().config(handle).unwrap().sealed.is_none() {
             // The file grows.
             held.length = self.next;
             chunk.length = self.next;
@@ -90,9 +92,9 @@ impl Model {
 
     /// Truncates a file, or extends it with a hole.
     fn truncate(&mut self, d: &mut Driver, path: &str, length: u64) {
-        let attr = d.state.stat(path.as_bytes()).unwrap();
+        let attr = d.state.lookup().stat(path.as_bytes()).unwrap();
         if let Some(handle) = attr.open {
-            let epoch = d.state.config(handle).unwrap().epoch;
+            let epoch = d.state.storage().config(handle).unwrap().epoch;
             let length = self.chunks[&handle].length;
             d.apply(Command::Seal { handle, epoch, length });
         }
@@ -111,11 +113,13 @@ impl Model {
     fn check_tree(&self, d: &Driver, at: &str, files: &Files, seed: u64) {
         for (path, what) in files {
             let path = format!("{at}{path}");
-            let attr = d.state.stat(path.as_bytes()).unwrap_or_else(|e| panic!("seed {seed}: {path}: {e}"));
+            let attr =
+                d.state.lookup().stat(path.as_bytes()).unwrap_or_else(|e| panic!("seed {seed}: {path}: {e}"));
             match what {
                 None => {
                     assert_eq!(attr.kind, FileKind::Directory, "seed {seed}: {path}");
-                    let Ok(MasterReply::Entries { entries, .. }) = d.state.list(path.as_bytes(), b"", 1000)
+                    let Ok(MasterReply::Entries { entries, .. }) =
+                        d.state.lookup().list(path.as_bytes(), b"", 1000)
                     else {
                         panic!("{path}")
                     };
@@ -132,7 +136,7 @@ impl Model {
                     assert_eq!(attr.length, held.length, "seed {seed}: {path} is {handle}");
                     if at.is_empty() {
                         // Snapshots do not say whether a chunk of the live file is open.
-                        let open = d.state.config(handle).unwrap().sealed.is_none();
+                        let open = d.state.storage().config(handle).unwrap().sealed.is_none();
                         assert_eq!(attr.open, open.then_some(handle), "seed {seed}: {path}");
                     }
                 }
@@ -281,7 +285,7 @@ fn the_length_of_a_chunk_can_be_reported_after_its_file_was_deleted() {
     d.mutate(Mutation::Unlink { path: "/a/f".into(), recursive: false, only: ExpectedKind::Anything });
     expire(&mut d, 100);
     assert_eq!(d.mutate(Mutation::ReportLength { handle, length: 7 }), MasterReply::Done);
-    assert_eq!(d.state.stat(b"/a/.snapshot/s/f").unwrap().length, 7);
+    assert_eq!(d.state.lookup().stat(b"/a/.snapshot/s/f").unwrap().length, 7);
     d.state.check();
 }
 
@@ -289,7 +293,7 @@ fn the_length_of_a_chunk_can_be_reported_after_its_file_was_deleted() {
 fn a_deleted_directory_gets_no_snapshot() {
     let mut d = Driver::new();
     d.mutate(create("/a/b/f", false));
-    let [a, b] = ["/a", "/a/b"].map(|path| d.state.stat(path.as_bytes()).unwrap().file);
+    let [a, b] = ["/a", "/a/b"].map(|path| d.state.lookup().stat(path.as_bytes()).unwrap().file);
     d.mutate(Mutation::Unlink { path: "/a".into(), recursive: true, only: ExpectedKind::Anything });
     for dir in [a, b] {
         // A program may still have it as its working directory.
@@ -310,7 +314,7 @@ fn a_write_to_a_chunk_that_only_a_snapshot_has_is_refused() {
     d.mutate(Mutation::Unlink { path: b"/f".into(), recursive: false, only: ExpectedKind::Anything });
     expire(&mut d, 10);
     assert_eq!(chunk_of(&d, "/.snapshot/s/f"), handle);
-    let epoch = d.state.config(handle).unwrap().epoch;
+    let epoch = d.state.storage().config(handle).unwrap().epoch;
     refused(&mut d, Command::Fork { handle, epoch });
     assert_eq!(chunk_of(&d, "/.snapshot/s/f"), handle);
 
@@ -319,8 +323,8 @@ fn a_write_to_a_chunk_that_only_a_snapshot_has_is_refused() {
     for forks_before in [true, false] {
         d.mutate(create("/g", true));
         let handle = chunk_of(&d, "/g");
-        let file = d.state.stat(b"/g").unwrap().file;
-        let epoch = d.state.config(handle).unwrap().epoch;
+        let file = d.state.lookup().stat(b"/g").unwrap().file;
+        let epoch = d.state.storage().config(handle).unwrap().epoch;
         d.apply(Command::Seal { handle, epoch, length: 9 });
         d.mutate(Mutation::Snapshot { path: b"/".into(), name: b"before".into() });
         let mut to = ChunkHandle::HOLE;
@@ -355,17 +359,21 @@ fn a_truncation_applies_to_the_chunk_once_no_snapshot_needs_it() {
         d.servers(&["r1", "r2", "r3"], |_| 0);
         d.mutate(create("/f", true));
         let handle = chunk_of(&d, "/f");
-        let file = d.state.stat(b"/f").unwrap().file;
-        let epoch = d.state.config(handle).unwrap().epoch;
+        let file = d.state.lookup().stat(b"/f").unwrap().file;
+        let epoch = d.state.storage().config(handle).unwrap().epoch;
         d.apply(Command::Seal { handle, epoch, length: 9 });
         d.mutate(Mutation::Snapshot { path: b"/".into(), name: b"s".into() });
         if forks_before {
             d.apply(Command::Fork { handle, epoch });
         }
         assert_eq!(code(&d.mutate(Mutation::Truncate { file, length: 4 })), None);
-        assert_eq!(d.state.config(handle).unwrap().sealed, Some(9), "a snapshot needs the whole chunk");
+        assert_eq!(
+            d.state.storage().config(handle).unwrap().sealed,
+            Some(9),
+            "a snapshot needs the whole chunk"
+        );
         d.mutate(Mutation::DeleteSnapshot { path: b"/".into(), name: b"s".into() });
-        assert!(d.state.is_fork_due(handle));
+        assert!(d.state.contents().is_fork_due(handle));
         match d.apply(Command::Fork { handle, epoch }) {
             Reply::Store(StoreReply::Config(config)) => assert_eq!(config.sealed, Some(4)),
             other => panic!("{other:?}"),
@@ -375,7 +383,7 @@ fn a_truncation_applies_to_the_chunk_once_no_snapshot_needs_it() {
             Reply::Store(StoreReply::Fork { to: None, .. }) => {}
             other => panic!("{other:?}"),
         }
-        assert!(!d.state.is_fork_due(handle));
+        assert!(!d.state.contents().is_fork_due(handle));
         d.state.check();
     }
 }
@@ -388,18 +396,18 @@ fn a_write_to_a_chunk_that_nothing_needs_any_more_is_refused() {
     d.servers(&["r1", "r2", "r3"], |_| 0);
     d.mutate(create("/f", true));
     let handle = chunk_of(&d, "/f");
-    let file = d.state.stat(b"/f").unwrap().file;
-    let epoch = d.state.config(handle).unwrap().epoch;
-    assert!(!d.state.is_fork_due(handle));
+    let file = d.state.lookup().stat(b"/f").unwrap().file;
+    let epoch = d.state.storage().config(handle).unwrap().epoch;
+    assert!(!d.state.contents().is_fork_due(handle));
     d.apply(Command::Seal { handle, epoch, length: 9 });
     d.mutate(Mutation::Snapshot { path: b"/".into(), name: b"s".into() });
     assert_eq!(code(&d.mutate(Mutation::Truncate { file, length: 0 })), None);
     d.mutate(Mutation::DeleteSnapshot { path: b"/".into(), name: b"s".into() });
-    assert!(d.state.chunk(handle).is_some(), "the chunk is deleted in a later step");
-    assert!(d.state.is_fork_due(handle));
+    assert!(d.state.storage().chunk(handle).is_some(), "the chunk is deleted in a later step");
+    assert!(d.state.contents().is_fork_due(handle));
     refused(&mut d, Command::Fork { handle, epoch });
     expire(&mut d, 10);
-    assert!(d.state.chunk(handle).is_none());
+    assert!(d.state.storage().chunk(handle).is_none());
 }
 
 /// An open chunk can be removed in one step, unless a snapshot needs it. A refusal changes nothing.
@@ -408,7 +416,7 @@ fn a_file_with_one_chunk_is_emptied_in_one_step() {
     let mut d = Driver::new();
     d.mutate(Mutation::Mkdir { path: b"/d".into(), parents: true, mode: 0o755, owner: Owner::default() });
     d.mutate(create("/d/f", false));
-    let file = d.state.stat(b"/d/f").unwrap().file;
+    let file = d.state.lookup().stat(b"/d/f").unwrap().file;
     let empty = |only, chunk| Mutation::Empty { file, only, chunk, near: String::new() };
     // No store has registered yet.
     assert_eq!(code(&d.mutate(empty(None, true))), Some(Code::NoServers));
@@ -427,26 +435,26 @@ fn a_file_with_one_chunk_is_emptied_in_one_step() {
     };
     let first = next(d.mutate(empty(None, true)));
     d.mutate(Mutation::ReportLength { handle: first.handle, length: 50 });
-    assert_eq!(d.state.usage_of(b"/d").unwrap().bytes, 50, "the quota is used up");
+    assert_eq!(d.state.trees().usage_of(b"/d").unwrap().bytes, 50, "the quota is used up");
     for only in [None, Some(ChunkHandle::HOLE), Some(ChunkHandle(first.handle.0 + 1))] {
         assert_eq!(code(&d.mutate(empty(only, true))), Some(Code::WrongChunkIndex), "{only:?}");
         assert_eq!(chunk_of(&d, "/d/f"), first.handle);
     }
     // The primary learns of the truncation, although the chunk is gone.
-    let heard = d.state.truncations_for(first.primary, 1, TruncationCursor { term: 1, number: 0 }).0;
+    let heard = d.state.caches().truncations_for(first.primary, 1, TruncationCursor { term: 1, number: 0 }).0;
     let second = next(d.mutate(empty(Some(first.handle), true)));
-    assert!(d.state.chunk(first.handle).is_none());
-    assert_eq!(d.state.truncations_for(first.primary, 1, heard).1, Some(vec![first.handle]));
+    assert!(d.state.storage().chunk(first.handle).is_none());
+    assert_eq!(d.state.caches().truncations_for(first.primary, 1, heard).1, Some(vec![first.handle]));
     let other = *first.members.iter().find(|m| **m != first.primary).unwrap();
-    assert_eq!(d.state.truncations_for(other, 1, heard).1, Some(vec![]));
+    assert_eq!(d.state.caches().truncations_for(other, 1, heard).1, Some(vec![]));
     d.state.check();
     // A snapshot needs the second chunk, whose length is known only when it is sealed.
     d.mutate(Mutation::Snapshot { path: b"/d".into(), name: b"s".into() });
     assert_eq!(code(&d.mutate(empty(Some(second.handle), true))), Some(Code::WrongChunkIndex));
     d.apply(Command::Seal { handle: second.handle, epoch: second.epoch, length: 9 });
     let third = next(d.mutate(empty(Some(second.handle), true)));
-    assert_eq!(d.state.stat(b"/d/.snapshot/s/f").unwrap().length, 9);
-    assert!(d.state.chunk(second.handle).is_some());
+    assert_eq!(d.state.lookup().stat(b"/d/.snapshot/s/f").unwrap().length, 9);
+    assert!(d.state.storage().chunk(second.handle).is_some());
     let MasterReply::AttrAndChunk { attr, chunk: None } = d.mutate(empty(Some(third.handle), false)) else {
         panic!("no new chunk was requested")
     };
@@ -459,10 +467,10 @@ fn a_file_with_several_chunks_is_emptied_in_one_step_since_version_11() {
     let mut d = Driver::at_rules(10);
     d.servers(&["r1", "r2", "r3"], |_| 0);
     d.mutate(create("/f", true));
-    let file = d.state.stat(b"/f").unwrap().file;
+    let file = d.state.lookup().stat(b"/f").unwrap().file;
     let first = chunk_of(&d, "/f");
     let seal = |d: &mut Driver, handle| {
-        let epoch = d.state.chunk(handle).unwrap().epoch;
+        let epoch = d.state.storage().chunk(handle).unwrap().epoch;
         d.apply(Command::Seal { handle, epoch, length: 9 });
     };
     let empty = |d: &mut Driver, last| {
@@ -470,7 +478,7 @@ fn a_file_with_several_chunks_is_emptied_in_one_step_since_version_11() {
     };
     seal(&mut d, first);
     d.mutate(Mutation::AddChunk { file, index: 1, declare: None, near: String::new() });
-    let second = d.state.stat(b"/f").unwrap().open.unwrap();
+    let second = d.state.lookup().stat(b"/f").unwrap().open.unwrap();
     assert_eq!(empty(&mut d, second), Some(Code::WrongChunkIndex));
     d.apply(Command::Rules { number: 11 });
     assert_eq!(empty(&mut d, first), Some(Code::WrongChunkIndex), "the client has missed an append");
@@ -478,10 +486,10 @@ fn a_file_with_several_chunks_is_emptied_in_one_step_since_version_11() {
     d.mutate(Mutation::Extend { file, length: 30 });
     assert_eq!(empty(&mut d, ChunkHandle::HOLE), Some(Code::WrongChunkIndex));
     d.mutate(Mutation::AddChunk { file, index: 3, declare: None, near: String::new() });
-    let third = d.state.stat(b"/f").unwrap().open.unwrap();
+    let third = d.state.lookup().stat(b"/f").unwrap().open.unwrap();
     assert_eq!(empty(&mut d, third), None);
-    assert_eq!(d.state.stat(b"/f").unwrap().count, 0);
-    assert!([first, second, third].iter().all(|handle| d.state.chunk(*handle).is_none()));
+    assert_eq!(d.state.lookup().stat(b"/f").unwrap().count, 0);
+    assert!([first, second, third].iter().all(|handle| d.state.storage().chunk(*handle).is_none()));
     d.state.check();
 }
 
@@ -491,7 +499,7 @@ fn a_snapshot_is_never_changed() {
     d.servers(&["r1", "r2", "r3"], |_| 0);
     d.mutate(create("/a/f", true));
     d.mutate(Mutation::Snapshot { path: b"/a".to_vec(), name: b"s".to_vec() });
-    let file = d.state.stat(b"/a/.snapshot/s/f").unwrap().file;
+    let file = d.state.lookup().stat(b"/a/.snapshot/s/f").unwrap().file;
     let inside = || b"/a/.snapshot/s/f".to_vec();
     let new = || b"/a/.snapshot/s/g".to_vec();
     let by = |change| Mutation::ByUser { user: 1, change };
@@ -525,11 +533,11 @@ fn a_snapshot_is_never_changed() {
         Mutation::Empty { file, only: None, chunk: true, near: String::new() },
         Mutation::Punch { file, chunks: vec![] },
     ];
-    let before = d.state.stat(b"/a/.snapshot/s/f");
+    let before = d.state.lookup().stat(b"/a/.snapshot/s/f");
     for mutation in refused {
         assert_eq!(code(&d.mutate(mutation.clone())), Some(Code::ReadOnly), "{mutation:?}");
     }
-    assert_eq!(d.state.stat(b"/a/.snapshot/s/f"), before);
+    assert_eq!(d.state.lookup().stat(b"/a/.snapshot/s/f"), before);
     let again = Mutation::Snapshot { path: b"/a".to_vec(), name: b"s".to_vec() };
     assert_eq!(code(&d.mutate(again)), Some(Code::Exists));
     for name in [&b""[..], b".", b"..", b".snapshot", b"a/b", &[b'x'; 256]] {

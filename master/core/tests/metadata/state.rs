@@ -114,7 +114,7 @@ fn the_name_space_matches_a_simple_model() {
         }
         for (key, is_dir) in &model {
             let path = format!("/{}", key.join("/"));
-            let attr = d.state.stat(path.as_bytes()).expect("the model has it");
+            let attr = d.state.lookup().stat(path.as_bytes()).expect("the model has it");
             assert_eq!(attr.kind == common::wire::client_master::FileKind::Directory, *is_dir);
         }
     }
@@ -150,7 +150,7 @@ fn the_same_log_gives_the_same_state_also_from_a_raft_snapshot() {
     }
     again.check();
     assert_eq!(image(&again), image(&d.state));
-    assert_eq!(again.checkpoint_digest(), d.state.checkpoint_digest());
+    assert_eq!(again.checkpoint_digest(), d.state.journal().checkpoint_digest());
 }
 
 #[test]
@@ -253,17 +253,18 @@ fn placement_keeps_its_hard_rules() {
             d.apply(Command::Register(r));
             if rng.random_bool(0.2) {
                 let id = StoreId(i as u32 + 1);
-                let session = d.state.store(id).unwrap().session().unwrap();
+                let session = d.state.storage().store(id).unwrap().session().unwrap();
                 d.apply(Command::StoreDown { store: id, session });
             }
         }
         let replicas = rng.random_range(1..6);
         let wish =
             PlacementRequest { replicas, chunk_bytes: 1 << 26, label: "", client_rack: "r1", salt: seed };
-        let chosen = place(&d.state, &wish);
-        let store = |id: &StoreId| d.state.store(*id).unwrap();
+        let chosen = place(d.state.storage(), d.state.step(), &wish);
+        let store = |id: &StoreId| d.state.storage().store(*id).unwrap();
         let usable: Vec<_> = d
             .state
+            .storage()
             .all_stores()
             .filter(|(_, s)| {
                 s.session().is_some()
@@ -302,7 +303,7 @@ fn the_scatter_of_a_store_is_bounded() {
     for i in 0..3000 {
         d.mutate(create(&format!("/{i}"), true));
     }
-    let widest = (1..=90).map(|n| d.state.scatter_width(StoreId(n))).max().unwrap();
+    let widest = (1..=90).map(|n| d.state.storage().scatter_width(StoreId(n))).max().unwrap();
     println!("widest scatter {widest} (width {SCATTER_WIDTH})");
     assert!(widest <= SCATTER_WIDTH + 2, "{widest}");
 }
@@ -335,7 +336,7 @@ fn the_last_two_replicas_of_a_chunk_are_never_removed() {
     let MasterReply::AttrAndChunk { chunk: Some(chunk), .. } = d.mutate(create("/f", true)) else { panic!() };
     let config = chunk.config;
     let down = |d: &mut Driver, id: StoreId| {
-        let session = d.state.store(id).unwrap().session().unwrap();
+        let session = d.state.storage().store(id).unwrap().session().unwrap();
         d.apply(Command::StoreDown { store: id, session });
     };
     let handle = config.handle;
@@ -359,7 +360,7 @@ fn the_last_two_replicas_of_a_chunk_are_never_removed() {
         matches!(reply, Reply::Store(common::wire::chunk_master::StoreReply::Refused { ref refusal, .. }) if refusal.code == Code::Frozen),
         "{reply:?}"
     );
-    assert_eq!(d.state.config(handle).unwrap().epoch, two.epoch, "a refusal changes nothing");
+    assert_eq!(d.state.storage().config(handle).unwrap().epoch, two.epoch, "a refusal changes nothing");
 }
 
 #[test]
@@ -369,19 +370,19 @@ fn a_removed_replica_is_waited_for_until_its_store_confirms() {
     let MasterReply::AttrAndChunk { chunk: Some(chunk), .. } = d.mutate(create("/f", true)) else { panic!() };
     let config = chunk.config;
     let gone = config.members[2];
-    let session = d.state.store(gone).unwrap().session().unwrap();
+    let session = d.state.storage().store(gone).unwrap().session().unwrap();
     d.apply(Command::Reconfigure {
         handle: config.handle,
         epoch: config.epoch,
         remove: vec![gone],
         primary: None,
     });
-    assert_eq!(d.state.removals().unconfirmed_stores(config.handle), vec![(gone, session)]);
-    let (orders, all) = d.state.removals_for(gone, 10);
+    assert_eq!(d.state.storage().removals().unconfirmed_stores(config.handle), vec![(gone, session)]);
+    let (orders, all) = d.state.storage().removals_for(gone, 10);
     assert!(all && orders.len() == 1);
     d.apply(Command::Confirmed { store: gone, session, removals: orders });
-    assert!(d.state.removals().unconfirmed_stores(config.handle).is_empty());
-    let second = d.state.config(config.handle).unwrap();
+    assert!(d.state.storage().removals().unconfirmed_stores(config.handle).is_empty());
+    let second = d.state.storage().config(config.handle).unwrap();
     assert_eq!(second.members.len(), 2);
 }
 
@@ -447,12 +448,12 @@ fn each_store_is_told_to_delete_a_chunk_until_it_confirms() {
     };
     expire(&mut d);
     for member in chunk.config.members {
-        let (orders, _) = d.state.removals_for(member, 10);
+        let (orders, _) = d.state.storage().removals_for(member, 10);
         assert_eq!(orders.len(), 1);
         assert_eq!(orders[0].epoch, Epoch::DELETED);
-        let session = d.state.store(member).unwrap().session().unwrap();
+        let session = d.state.storage().store(member).unwrap().session().unwrap();
         d.apply(Command::Confirmed { store: member, session, removals: orders });
-        assert!(d.state.removals_for(member, 10).0.is_empty());
+        assert!(d.state.storage().removals_for(member, 10).0.is_empty());
     }
 }
 
@@ -484,7 +485,7 @@ fn removals_come_before_deletions_which_do_not_delay_a_lease() {
         remove: vec![gone],
         primary: None,
     });
-    let (orders, all_removals) = d.state.removals_for(gone, 100);
+    let (orders, all_removals) = d.state.storage().removals_for(gone, 100);
     assert_eq!(orders.len(), 100);
     assert!(all_removals, "only removals delay the renewal of a lease");
     assert_eq!(orders[0].handle, kept.config.handle);
@@ -548,7 +549,8 @@ fn an_emptied_trash_restores_nothing_and_later_deletions_stay() {
     assert_eq!(undelete(&mut d, "/1"), Some(Code::NotInTrash));
     let listed: Vec<_> = d.state.list_trash((0, FileId(0)), 10).into_iter().map(|t| t.path).collect();
     assert_eq!(listed, [b"/later".to_vec()]);
-    let expired = ExpiryCutoffs { trash_ns: d.state.trash_cutoff_ns(0, u64::MAX), ..Default::default() };
+    let expired =
+        ExpiryCutoffs { trash_ns: d.state.namespace().trash_cutoff_ns(0, u64::MAX), ..Default::default() };
     assert!(d.state.has_expired(&expired));
     d.apply(Command::Expire { before: expired, budget: 100 });
     assert!(!d.state.has_expired(&expired));
@@ -558,7 +560,9 @@ fn an_emptied_trash_restores_nothing_and_later_deletions_stay() {
 }
 
 fn layout_of(d: &Driver, file: FileId) -> Vec<ChunkHandle> {
-    let Ok(MasterReply::Layout { chunks, .. }) = d.state.layout(file, 0, 100) else { return vec![] };
+    let Ok(MasterReply::Layout { chunks, .. }) = d.state.contents().layout(file, 0, 100) else {
+        return vec![];
+    };
     chunks.into_iter().map(|chunk| chunk.config.handle).collect()
 }
 
@@ -601,7 +605,7 @@ fn quotas_hold_under_any_changes() {
                 Mutation::Symlink { path: one, target: b"x".to_vec(), parents: true, owner: Owner::default() }
             }
             6 => {
-                let Ok(attr) = d.state.stat(&one) else { continue };
+                let Ok(attr) = d.state.lookup().stat(&one) else { continue };
                 match rng.random_range(0..3) {
                     0 => Mutation::Truncate { file: attr.file, length: rng.random_range(0..30_000) },
                     1 => Mutation::Punch { file: attr.file, chunks: layout_of(&d, attr.file) },
@@ -634,12 +638,12 @@ fn quotas_hold_under_any_changes() {
             None => done += 1,
         }
         d.state.check();
-        let usage = d.state.usage_of(b"/a").unwrap();
+        let usage = d.state.trees().usage_of(b"/a").unwrap();
         assert!(usage.entries <= max_entries && usage.bytes <= max_bytes, "{usage:?}");
     }
     assert!(refused > 50 && done > 500, "{refused} refused, {done} done");
     let read = d.reread();
-    assert_eq!(read.usage_of(b"/a"), d.state.usage_of(b"/a"));
+    assert_eq!(read.usage_of(b"/a"), d.state.trees().usage_of(b"/a"));
 }
 
 #[test]
@@ -657,10 +661,10 @@ fn a_full_store_makes_the_oldest_trash_go() {
             only: ExpectedKind::Anything,
         });
     }
-    assert_eq!(trash_to_delete_early_v13(&d.state, 10, u64::MAX), None, "the disks are empty");
+    assert_eq!(trash_to_delete_early_v13(d.state.contents(), 10, u64::MAX), None, "the disks are empty");
     // The store has 150 MiB too much, so two files have to go.
     let used = CAPACITY / 1000 * CROWDED_PER_MILLE + (150 << 20);
-    let first = d.state.all_stores().next().unwrap().0;
+    let first = d.state.storage().all_stores().next().unwrap().0;
     d.apply(Command::Usage { stores: vec![(first, CAPACITY, used)] });
     let names = |d: &Driver| -> Vec<_> {
         d.state
@@ -669,22 +673,22 @@ fn a_full_store_makes_the_oldest_trash_go() {
             .map(|t| String::from_utf8(t.path).unwrap())
             .collect()
     };
-    let trash_ns = trash_to_delete_early_v13(&d.state, 1, u64::MAX).unwrap();
+    let trash_ns = trash_to_delete_early_v13(d.state.contents(), 1, u64::MAX).unwrap();
     d.apply(Command::Expire { before: ExpiryCutoffs { trash_ns, ..Default::default() }, budget: 10 });
     assert_eq!(names(&d), ["/1", "/2", "/3", "/4"], "the budget allows one file");
-    let trash_ns = trash_to_delete_early_v13(&d.state, 10, u64::MAX).unwrap();
+    let trash_ns = trash_to_delete_early_v13(d.state.contents(), 10, u64::MAX).unwrap();
     d.apply(Command::Expire { before: ExpiryCutoffs { trash_ns, ..Default::default() }, budget: 10 });
     assert_eq!(names(&d), ["/3", "/4"]);
-    assert!(d.state.has_reclaimable_space(), "there is trash");
+    assert!(d.state.contents().has_reclaimable_space(), "there is trash");
     d.apply(Command::Expire {
         before: ExpiryCutoffs { trash_ns: u64::MAX, ..Default::default() },
         budget: 10,
     });
-    assert!(!d.state.has_reclaimable_space(), "no chunk was ever written");
+    assert!(!d.state.contents().has_reclaimable_space(), "no chunk was ever written");
     // On a small store, the limit leaves space for two chunks.
     let most = (1 << 30) - 2 * CHUNK_BYTES_MAX;
     for (used, crowd) in [(most, 0), (most + 5, 5)] {
         d.apply(Command::Usage { stores: vec![(first, 1 << 30, used)] });
-        assert_eq!(d.state.stores().excess_bytes(), crowd);
+        assert_eq!(d.state.storage().stores().excess_bytes(), crowd);
     }
 }

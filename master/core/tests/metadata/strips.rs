@@ -31,17 +31,17 @@ fn with_racks(racks: &[&str]) -> Driver {
 
 /// Creates a file with one sealed chunk, and returns the configuration of that.
 fn add_file(d: &mut Driver, path: &str, length: u32) -> ChunkConfig {
-    let handle = d.state.next_chunk();
+    let handle = d.state.storage().next_chunk();
     assert!(matches!(d.mutate(create(path, true)), MasterReply::AttrAndChunk { .. }));
-    let epoch = d.state.config(handle).expect("it was created").epoch;
+    let epoch = d.state.storage().config(handle).expect("it was created").epoch;
     d.apply(Command::Seal { handle, epoch, length: length.into() });
-    d.state.config(handle).expect("it exists")
+    d.state.storage().config(handle).expect("it exists")
 }
 
 /// The jobs that a new leader begins at this time, and why other chunks wait.
 fn search(state: &Metadata, wall_ns: i64) -> (Vec<Command>, Vec<String>) {
     let mut conversions = Conversions::default();
-    let strip_capable = state.all_stores().map(|(id, _)| id).collect();
+    let strip_capable = state.storage().all_stores().map(|(id, _)| id).collect();
     conversions.on_store_observations(
         Time(0),
         state,
@@ -67,7 +67,7 @@ impl Converting {
         let command = search(&d.state, OLD).0.pop().expect("the chunk is due");
         let Command::Recode { plan: JobPlan::Encode { stores, .. }, .. } = command.clone() else { panic!() };
         d.apply(command);
-        let epoch = d.state.config(replicas.handle).expect("it exists").epoch;
+        let epoch = d.state.storage().config(replicas.handle).expect("it exists").epoch;
         Converting { d, replicas, epoch, stores }
     }
 
@@ -99,7 +99,7 @@ impl Converting {
 }
 
 fn code_of(state: &Metadata, handle: ChunkHandle) -> Option<ErasureCode> {
-    state.config(handle).expect("it exists").code()
+    state.storage().config(handle).expect("it exists").code()
 }
 
 #[test]
@@ -122,7 +122,8 @@ fn strips_survive_the_loss_of_a_rack_or_the_policy_is_refused() {
     let mut d = with_racks(&["a", "a", "a", "a", "b", "b", "c", "c"]);
     let replicas = add_file(&mut d, "/f", LENGTH);
     let Converting { d, stores, .. } = Converting::begin(d, replicas, "4+2");
-    let mut racks: Vec<_> = stores.iter().map(|id| &d.state.store(*id).unwrap().register.rack).collect();
+    let mut racks: Vec<_> =
+        stores.iter().map(|id| &d.state.storage().store(*id).unwrap().register.rack).collect();
     racks.sort();
     assert_eq!(racks, ["a", "a", "b", "b", "c", "c"]);
 }
@@ -135,7 +136,7 @@ fn health_warns_if_a_strip_had_to_move_to_a_rack_that_has_enough() {
     c.build(0..6);
     assert!(c.ask_for_switch().is_ok());
     let crowded = |state: &Metadata| {
-        let problems = state.health().report(&LeaderView::default()).problems;
+        let problems = HealthCheck::new(&state).report(&LeaderView::default()).problems;
         problems.into_iter().find(|problem| problem.code == "RACK_CROWDED").map(|problem| problem.items)
     };
     assert_eq!(crowded(&c.d.state), None);
@@ -179,7 +180,7 @@ fn chunks_that_cannot_be_coded_wait_ever_longer_and_keep_no_other_waiting() {
     let mut d = with_racks(&["r"; 7]);
     let handles: Vec<_> = (0..20).map(|n| add_file(&mut d, &format!("/f{n}"), LENGTH).handle).collect();
     assert_eq!(set_policy(&mut d, "/", "4+2"), MasterReply::Done);
-    let strip_capable: BTreeSet<_> = d.state.all_stores().map(|(id, _)| id).collect();
+    let strip_capable: BTreeSet<_> = d.state.storage().all_stores().map(|(id, _)| id).collect();
     let mut conversions = Conversions::default();
     let mut failures = vec![];
     let mut begun = vec![];
@@ -217,13 +218,14 @@ fn chunks_get_replicas_again_only_as_far_as_all_of_them_fit() {
     d.mutate(Mutation::SetErasure { path: b"/".into(), policy: Some(ErasurePolicy::Off) });
     let first = search(&d.state, OLD).0.pop().expect("one chunk fits");
     d.apply(first);
-    assert_eq!((d.state.jobs().len(), search(&d.state, OLD).0), (1, vec![]));
+    assert_eq!((d.state.storage().jobs().len(), search(&d.state, OLD).0), (1, vec![]));
 }
 
 /// What the stores report after a conversion, if those in `lost` are lost.
 fn survey(c: &Converting, lost: &[StoreId]) -> StoreSurvey {
     let mut survey = StoreSurvey::default();
-    for (n, (id, _)) in c.d.state.all_stores().enumerate().filter(|(_, (id, _))| !lost.contains(id)) {
+    for (n, (id, _)) in c.d.state.storage().all_stores().enumerate().filter(|(_, (id, _))| !lost.contains(id))
+    {
         survey.add_store(id, register(n, "r", 0), None);
     }
     let code = ErasureCode::ALL.into_iter().find(|code| code.strips() == c.stores.len()).expect("it exists");
@@ -260,7 +262,7 @@ fn a_recovery_goes_by_the_generation_and_the_new_stores_that_the_stores_of_strip
     );
     assert_eq!(survey.referenced_stores(), [StoreId(8)].into());
     c.d.state.recover(survey, &[], 0).expect("no store is lost");
-    assert_eq!(c.d.state.config(c.replicas.handle).unwrap().epoch.generation(), 2);
+    assert_eq!(c.d.state.storage().config(c.replicas.handle).unwrap().epoch.generation(), 2);
 }
 
 #[test]
@@ -343,7 +345,7 @@ fn a_strip_that_has_moved_to_another_store_is_not_outdated() {
     survey.add_strip(spare, ReportedStrip { strip, built, code, label: c.epoch, length: LENGTH });
     let done = c.d.state.recover(survey, &lost, 0).expect("the stores are known");
     assert_eq!((done.outdated_files, done.unreadable_files), (vec![], vec![]));
-    assert_eq!(c.d.state.config(c.replicas.handle).unwrap().members[0], spare);
+    assert_eq!(c.d.state.storage().config(c.replicas.handle).unwrap().members[0], spare);
 }
 
 #[test]
@@ -376,7 +378,7 @@ fn the_list_of_a_store_has_each_of_its_replicas_and_strips_once() {
     let mut pages = vec![];
     let mut next = Some(ChunkHandle::HOLE);
     while let Some(after) = next {
-        let answer = c.d.state.decide(&StoreRequest::ListCopies { store, after });
+        let answer = c.d.state.contents().decide(&StoreRequest::ListCopies { store, after });
         let Ok(Decision::Answer(StoreReply::Copies(page))) = answer else { panic!("{answer:?}") };
         next = page.next;
         pages.push(page.copies);
@@ -402,16 +404,16 @@ fn a_missing_strip_is_damage_only_on_the_store_that_should_have_it() {
 /// Carries out a job for a coded chunk, and returns the stores that are then told to delete a strip.
 fn stores_freed_by(c: &mut Converting, plan: JobPlan) -> BTreeSet<StoreId> {
     let handle = c.replicas.handle;
-    let epoch = c.d.state.config(handle).unwrap().epoch;
+    let epoch = c.d.state.storage().config(handle).unwrap().epoch;
     c.d.apply(Command::Recode { handle, epoch, plan: plan.clone() });
     c.epoch = epoch.next();
     plan.targets(handle).into_iter().for_each(|(store, _)| drop(c.report(store, JobReport::Built)));
     c.epoch = c.epoch.next();
-    c.report(c.d.state.config(handle).unwrap().primary, JobReport::TakenOver);
+    c.report(c.d.state.storage().config(handle).unwrap().primary, JobReport::TakenOver);
     let deletes_strip = |removal: &ReplicaRemoval| removal.discard && removal.handle.is_strip();
     (1..=7)
         .map(StoreId)
-        .filter(|store| c.d.state.removals_for(*store, 10).0.iter().any(deletes_strip))
+        .filter(|store| c.d.state.storage().removals_for(*store, 10).0.iter().any(deletes_strip))
         .collect()
 }
 
@@ -422,7 +424,10 @@ fn replaced_strips_are_deleted_while_a_strip_or_replica_is_lacking() {
     c.ask_for_switch().unwrap();
     let stores = c.stores.clone();
     let lost = c.stores[5];
-    c.d.apply(Command::StoreDown { store: lost, session: c.d.state.stores().session_of(lost).unwrap() });
+    c.d.apply(Command::StoreDown {
+        store: lost,
+        session: c.d.state.storage().stores().session_of(lost).unwrap(),
+    });
     c.d.mutate(Mutation::DeclareLost { store: lost });
     let spare = (1..=7).map(StoreId).find(|store| !stores.contains(store)).unwrap();
     assert_eq!(stores_freed_by(&mut c, JobPlan::Rebuild { position: 0, store: spare }), [stores[0]].into());

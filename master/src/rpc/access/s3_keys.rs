@@ -22,7 +22,7 @@ impl AccessRequests {
     pub(super) fn s3_keys(&self, caller: &PeerIdentity, after: Option<ClientNumber>) -> RpcResult {
         // `stamp_ns` locks the state, so call it first.
         let now = self.leader.log_time_ns();
-        let (items, more) = page(self.leader.state().s3_keys_for(caller, after, now)?);
+        let (items, more) = page(self.leader.state().callers().s3_keys_for(caller, after, now)?);
         Ok(MasterReply::Access(AccessReply::S3Keys { items, more }))
     }
 
@@ -32,7 +32,7 @@ impl AccessRequests {
         after: Option<ClientNumber>,
     ) -> MasterReply {
         let now = self.leader.log_time_ns();
-        let (items, more) = page(self.leader.state().s3_key_items(known_to, after, now));
+        let (items, more) = page(self.leader.state().callers().s3_key_items(known_to, after, now));
         MasterReply::Access(AccessReply::S3KeyItems { items, more })
     }
 }

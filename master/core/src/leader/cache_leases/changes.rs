@@ -287,12 +287,12 @@ impl CacheLeases {
         seen.changed = Some(names.clone().chain(inodes.iter().map(|inode| (*inode, None))).collect());
         for place in names.chain(directories.iter().map(|inode| (*inode, None))) {
             let path = place.1.as_ref().map_or_else(|| inode_path(place.0), |name| entry_path(place.0, name));
-            let Some(found) = state.cacheable_lookup(&path) else { continue };
+            let Some(found) = state.caches().cacheable_lookup(&path) else { continue };
             let may = self.may_cache(now, lease, state, &found);
             if may != MayCache::default() {
                 seen.after.push(SeenAfter {
                     place,
-                    found: found.inode.map(|inode| state.attr_with_chunk(inode)),
+                    found: found.inode.map(|inode| state.lookup().attr_with_chunk(inode)),
                     may,
                 });
             }

@@ -25,7 +25,7 @@ impl Masters {
         let mut masters = Masters { state: Metadata::new(), caches, requests: 0, directory: FileId(0) };
         masters.apply(Command::Rules { number: RULES });
         masters.mutate(OTHER, mkdir(b"/d"));
-        masters.directory = masters.state.stat(b"/d").unwrap().file;
+        masters.directory = masters.state.lookup().stat(b"/d").unwrap().file;
         masters
     }
 
@@ -55,13 +55,18 @@ impl Masters {
     }
 
     fn look_up(&mut self, lease: CacheLease, ms: u64, path: &[u8]) -> MayCache {
-        let found = self.state.cacheable_lookup(path).unwrap();
+        let found = self.state.caches().cacheable_lookup(path).unwrap();
         self.caches.may_cache(at(ms), Some(lease), &self.state, &found)
     }
 
     fn advance(&mut self, change: u64, ms: u64, mutation: &Mutation) -> Option<Time> {
-        self.caches
-            .advance_change(at(ms), change, &self.state, self.state.affected_entries(mutation), || false)
+        self.caches.advance_change(
+            at(ms),
+            change,
+            &self.state,
+            self.state.caches().affected_entries(mutation),
+            || false,
+        )
     }
 
     /// Polls, and returns the remaining time of the lease and the numbers of the invalidations.

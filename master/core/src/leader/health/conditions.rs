@@ -86,7 +86,9 @@ impl StoreConditions {
     pub fn mark_if_planned(&self, note: &mut EventNote, state: &Metadata, now_ns: u64) {
         let Some(server) = server_of_outage(note, state) else { return };
         let is_planned = match server {
-            Principal::Master(id) => state.stores.maintained_masters(now_ns).any(|(other, _)| other == id),
+            Principal::Master(id) => {
+                state.storage().stores().maintained_masters(now_ns).any(|(other, _)| other == id)
+            }
             Principal::Server(_) | Principal::Client(_) => {
                 matches!(note.subject(), Some(Subject::Store(id))
                     if self.cause_of(id, now_ns) == Some(OutageCause::Stopped))
@@ -137,7 +139,7 @@ impl StoreConditions {
     /// Upholds the warnings of earlier leaders for stores that have not brought their faults: those that are
     /// down, run an earlier build, or could not save them.
     fn inherit_warnings(&self, view: &mut LeaderView, state: &Metadata) {
-        for (key, severity) in state.events.open_problems() {
+        for (key, severity) in state.journal().events().open_problems() {
             let Some(code) = key.known_code() else { continue };
             let (counts, least) = match (code, severity) {
                 (ProblemCode::Corruption, Severity::Critical) => {
@@ -147,7 +149,7 @@ impl StoreConditions {
                 (ProblemCode::DiskErrors, _) => (&mut view.disk_error_counts, DISK_ERRORS_MAX),
                 _ => continue,
             };
-            let Some(since_ns) = state.events.problem_since(code) else { continue };
+            let Some(since_ns) = state.journal().events().problem_since(code) else { continue };
             let age_ms = view.now_ns.saturating_sub(since_ns) / 1_000_000;
             if let Some(Subject::Store(store)) = Subject::parse(&key.object)
                 && is_listed(state, store)
@@ -161,7 +163,7 @@ impl StoreConditions {
 }
 
 fn is_listed(state: &Metadata, store: StoreId) -> bool {
-    state.store(store).is_some() && !state.is_declared_lost(store)
+    state.storage().store(store).is_some() && !state.storage().is_declared_lost(store)
 }
 
 fn seconds(wall_ns: i64) -> u64 {

@@ -56,7 +56,10 @@ impl FlappingServers {
     }
 
     pub(super) fn has_store(&self, store: StoreId, state: &Metadata) -> bool {
-        state.store(store).is_some_and(|store| self.0.contains_key(&Principal::Server(store.server)))
+        state
+            .storage()
+            .store(store)
+            .is_some_and(|store| self.0.contains_key(&Principal::Server(store.server)))
     }
 
     pub(super) fn problem(&self, state: &Metadata, view: &LeaderView) -> Option<Finding> {
@@ -64,7 +67,7 @@ impl FlappingServers {
         let address = |server: Principal| match server {
             Principal::Master(id) => view.masters.get(&id).map(|master| master.addr.clone()),
             Principal::Server(id) => {
-                let (_, store) = state.all_stores().find(|(_, store)| store.server == id)?;
+                let (_, store) = state.storage().all_stores().find(|(_, store)| store.server == id)?;
                 Some(store.register.addr.ip().to_string())
             }
             Principal::Client(_) => None,
@@ -86,8 +89,8 @@ impl FlappingServers {
 pub(super) fn server_of_outage(note: &EventNote, state: &Metadata) -> Option<Principal> {
     let EventKind::ProblemBegan(_) = note.kind else { return None };
     match (note.problem_code()?, note.subject()?) {
-        (ProblemCode::StoreDown, Subject::Store(store)) if !state.is_declared_lost(store) => {
-            Some(Principal::Server(state.store(store)?.server))
+        (ProblemCode::StoreDown, Subject::Store(store)) if !state.storage().is_declared_lost(store) => {
+            Some(Principal::Server(state.storage().store(store)?.server))
         }
         (ProblemCode::MasterDown, Subject::Server(master @ Principal::Master(_))) => Some(master),
         _ => None,
@@ -97,7 +100,7 @@ pub(super) fn server_of_outage(note: &EventNote, state: &Metadata) -> Option<Pri
 /// The unplanned outages that can still matter, the oldest first.
 fn recent_outages(state: &Metadata, wall_ns: i64) -> Vec<Outage<'_>> {
     // Events of a clock that was ahead have no age.
-    let aged = state.events.after(0).rev().filter_map(|event| {
+    let aged = state.journal().events().after(0).rev().filter_map(|event| {
         Some((&event.note, u64::try_from(wall_ns.saturating_sub(event.wall_ns) / 1_000_000).ok()?))
     });
     let recent: Vec<(&EventNote, u64)> = aged.take_while(|(_, ms)| *ms < WINDOW_MS + LASTS_MS).collect();
@@ -131,7 +134,7 @@ fn recent_outages(state: &Metadata, wall_ns: i64) -> Vec<Outage<'_>> {
 fn are_most_chunkservers(together: &[Outage], state: &Metadata) -> bool {
     let servers = together.iter().map(|outage| outage.server);
     let down: BTreeSet<Principal> = servers.filter(|server| matches!(server, Principal::Server(_))).collect();
-    down.len() > 1 && 2 * down.len() as u64 > state.health().servers_in_use()
+    down.len() > 1 && 2 * down.len() as u64 > state.contents().servers_in_use()
 }
 
 /// For how long outages of these ages, the oldest first, have been a problem. `None` if they are none now.

@@ -4,7 +4,7 @@
 
 use super::{Finding, HealthCheck, LeaderView, problem, short_list};
 use crate::ChunkStores;
-use crate::stores::AcceptedClusterSize;
+use crate::state::storage::stores::AcceptedClusterSize;
 use common::limits::MIN_REPLICAS;
 use common::problem::ProblemCode;
 use common::wire::health::Severity;
@@ -33,15 +33,6 @@ pub(super) fn has_majority_without(host: &str, view: &LeaderView) -> bool {
 }
 
 impl HealthCheck<'_> {
-    /// The present size of the cluster. The state does not know how many masters vote.
-    pub(crate) fn cluster_size(&self, voters: u32) -> AcceptedClusterSize {
-        AcceptedClusterSize {
-            voters: voters.into(),
-            servers: self.servers_in_use(),
-            replicas: self.highest_replication(),
-        }
-    }
-
     /// The problems that make the next failure cost more than a pause. Servers that are down count as present
     /// here, because they are problems of their own.
     pub fn cost_of_next_failure(&self, view: &LeaderView) -> Vec<Finding> {
@@ -59,34 +50,16 @@ impl HealthCheck<'_> {
         all.into_iter().flatten().map(with_age).collect()
     }
 
-    /// The number of chunkservers that are not lost or drained, within the root directory's label.
-    pub(super) fn servers_in_use(&self) -> u64 {
-        self.stores.servers_in_use(&self.root_policy().0.label.unwrap_or_default()) as u64
-    }
-
-    /// The highest replication among the root policy and all chunks. If the root has a label, only its policy
-    /// counts, since other chunks may use servers outside the label.
-    pub(super) fn highest_replication(&self) -> u64 {
-        let (policy, wanted) = self.root_policy();
-        if policy.label.is_some_and(|label| !label.is_empty()) {
-            wanted
-        } else {
-            self.chunks
-                .sets()
-                .filter(|(holders, _)| !holders.replicas().is_empty())
-                .map(|(holders, _)| holders.full_redundancy() as u64)
-                .fold(wanted, u64::max)
-        }
-    }
-
     /// Whether there are fewer servers than replicas, and an administrator has accepted that.
     pub(super) fn has_few_servers_on_purpose(&self) -> bool {
-        self.servers_in_use() < self.highest_replication() && self.is_server_count_accepted()
+        self.state.contents().servers_in_use() < self.state.contents().highest_replication()
+            && self.is_server_count_accepted()
     }
 
     fn is_server_count_accepted(&self) -> bool {
         let covers = |size: AcceptedClusterSize| {
-            self.servers_in_use() >= size.servers && self.highest_replication() <= size.replicas
+            self.state.contents().servers_in_use() >= size.servers
+                && self.state.contents().highest_replication() <= size.replicas
         };
         self.stores.tables().accepted_size.is_some_and(covers)
     }
@@ -130,12 +103,12 @@ impl HealthCheck<'_> {
     /// Chunks cannot get all their replicas, or writes would wait after the failure of one server. An
     /// administrator who asks for a single replica knows the cost.
     fn few_replicas_problem(&self) -> Option<Finding> {
-        let servers = self.servers_in_use();
-        let wanted = self.highest_replication();
+        let servers = self.state.contents().servers_in_use();
+        let wanted = self.state.contents().highest_replication();
         let least = MIN_REPLICAS as u64;
         let needed = if wanted < least { wanted } else { wanted.max(least + 1) };
         // With even fewer servers, `SERVERS_FEW` says that nothing can be stored.
-        let can_store = servers >= self.root_policy().1.min(least);
+        let can_store = servers >= self.state.contents().root_policy().1.min(least);
         if servers >= needed || !can_store || self.is_server_count_accepted() {
             return None;
         }

@@ -16,7 +16,7 @@ const WARN_USED_PERCENT: u128 = 90;
 /// For the fuller of a quota's two limits: the percentage used, the limit, and whether it counts bytes. A
 /// limit of 0 is meant to stop writes, and is ignored.
 fn use_of_quota(state: &Metadata, directory: FileId, quota: &Quota) -> Option<(u128, u64, bool)> {
-    let counted = state.quota_usage(directory);
+    let counted = state.namespace().quota_usage(state.step(), directory);
     let share = |used: u128, max: Option<u64>, is_bytes| {
         max.filter(|max| *max > 0).map(|max| (used.saturating_mul(100) / u128::from(max), max, is_bytes))
     };
@@ -24,9 +24,12 @@ fn use_of_quota(state: &Metadata, directory: FileId, quota: &Quota) -> Option<(u
 }
 
 pub(super) fn low_quotas(state: &Metadata, view: &LeaderView) -> Option<Finding> {
-    let used = state.quotas.iter().filter_map(|(id, quota)| Some((*id, use_of_quota(state, *id, quota)?)));
-    let mut low: Vec<_> =
-        used.filter(|(id, (percent, ..))| *percent >= WARN_USED_PERCENT && state.tree.is_live(*id)).collect();
+    let namespace = state.namespace();
+    let used =
+        namespace.quotas().iter().filter_map(|(id, quota)| Some((*id, use_of_quota(state, *id, quota)?)));
+    let mut low: Vec<_> = used
+        .filter(|(id, (percent, ..))| *percent >= WARN_USED_PERCENT && namespace.tree().is_live(*id))
+        .collect();
     if low.is_empty() {
         return None;
     }
@@ -36,7 +39,7 @@ pub(super) fn low_quotas(state: &Metadata, view: &LeaderView) -> Option<Finding>
     low.truncate(PROBLEM_ITEMS_MAX);
 
     let directories: Vec<FileId> = low.iter().map(|(id, _)| *id).collect();
-    let paths: BTreeMap<FileId, Vec<u8>> = state.tree.paths_of(&directories).collect();
+    let paths: BTreeMap<FileId, Vec<u8>> = namespace.tree().paths_of(&directories).collect();
     let items = low.iter().filter_map(|(id, (percent, max, is_bytes))| {
         let max = if *is_bytes { format_bytes(*max) } else { format!("{max} entries") };
         let path = String::from_utf8_lossy(paths.get(id)?);
@@ -45,7 +48,8 @@ pub(super) fn low_quotas(state: &Metadata, view: &LeaderView) -> Option<Finding>
     });
 
     let ms = state
-        .events
+        .journal()
+        .events()
         .problem_since(ProblemCode::QuotaLow)
         .map_or(0, |since_ns| view.now_ns.saturating_sub(since_ns) / 1_000_000);
     let remedy = "Programs get errors when a quota is used up. Delete files there, or raise it with `cairn admin quota DIRECTORY`.";

@@ -29,9 +29,10 @@ impl HealthCheck<'_> {
         let mut labels = BTreeMap::<String, Policy>::new();
         for directory in [ROOT].into_iter().chain(directories.filter(|at| self.tree.is_live(*at))) {
             let policy = self.tree.policy_of(directory);
-            for label in
-                [policy.label.clone().unwrap_or_default(), self.state.asked_by(directory).label_when_cold()]
-            {
+            for label in [
+                policy.label.clone().unwrap_or_default(),
+                self.state.namespace().asked_by(directory).label_when_cold(),
+            ] {
                 if labels.get(&label).is_none_or(|known| known.replication < policy.replication) {
                     labels.insert(label.clone(), Policy { label: Some(label), ..policy.clone() });
                 }
@@ -52,7 +53,9 @@ impl HealthCheck<'_> {
     fn too_few_racks(&self, label: &str, wanted: usize) -> Option<BTreeSet<&str>> {
         let is_used = |id| !self.stores.is_declared_lost(id) && !self.stores.is_drained(id);
         let used = self.racks_of(label, is_used);
-        let is_accepted = || self.has_few_servers_on_purpose() && used.len() as u64 >= self.servers_in_use();
+        let is_accepted = || {
+            self.has_few_servers_on_purpose() && used.len() as u64 >= self.state.contents().servers_in_use()
+        };
         let has_shrunk = used.len() < wanted.min(self.racks_of(label, |_| true).len()) && !is_accepted();
         let is_confined = used.len() == 1 && wanted > 1 && self.racks_of("", is_used).len() > 1;
         (has_shrunk || is_confined).then_some(used)

@@ -2,7 +2,6 @@
 
 use super::{Finding, Item, LeaderView, problem};
 use crate::Metadata;
-use crate::snapshots::transfers;
 use common::FileId;
 use common::limits::SNAPSHOTS_MAX;
 use common::problem::{ProblemCode, Subject};
@@ -14,11 +13,12 @@ use common::wire::health::{PROBLEM_ITEMS_MAX, Severity};
 const WARN_USED_PERCENT: u64 = 90;
 
 pub(super) fn late_mirrors(state: &Metadata, view: &LeaderView) -> Option<Finding> {
-    let mut late: Vec<_> = state.mirrors_without_paths(view.wall_ns).filter(MirrorStatus::is_late).collect();
+    let mut late: Vec<_> =
+        state.trees().mirrors_without_paths(view.wall_ns).filter(MirrorStatus::is_late).collect();
     let count = late.len() as u64;
     let ms = late.iter().map(|late| late.age_ms - 3 * late.mirror.period_ms).max()?;
     late.truncate(PROBLEM_ITEMS_MAX);
-    state.add_paths(&mut late);
+    state.trees().add_paths(&mut late);
     let items = late.iter().map(|MirrorStatus { directory, path, mirror, age_ms, .. }| {
         let direction = if mirror.role == MirrorRole::Copy { "from" } else { "to" };
         let path = printable(path);
@@ -38,12 +38,16 @@ pub(super) fn late_mirrors(state: &Metadata, view: &LeaderView) -> Option<Findin
 
 pub(super) fn stopped_transfers(state: &Metadata, view: &LeaderView) -> Option<Finding> {
     const CODE: ProblemCode = ProblemCode::TransferStopped;
-    let all = Some(transfers::abandoned(state, view.now_ns)).filter(|all| !all.is_empty())?;
-    let items = state.tree.paths_of(&all[..all.len().min(PROBLEM_ITEMS_MAX)]).map(|(directory, path)| {
-        let path = printable(&path);
-        let text = format!("{path} ({directory}): a transfer or a rollback is half done, and has no process");
-        Item::of(Subject::Directory(directory), text)
-    });
+    let all = Some(state.history().abandoned_transfers(state.namespace(), state.journal(), view.now_ns))
+        .filter(|all| !all.is_empty())?;
+    let items = state.namespace().tree().paths_of(&all[..all.len().min(PROBLEM_ITEMS_MAX)]).map(
+        |(directory, path)| {
+            let path = printable(&path);
+            let text =
+                format!("{path} ({directory}): a transfer or a rollback is half done, and has no process");
+            Item::of(Subject::Directory(directory), text)
+        },
+    );
     let remedy = "Type its command again, or start its mirror. Only if the source is lost or the rollback is not \
                   wanted, `cairn mirror end DIRECTORY` gives it up, or says how to.";
     Some(problem(
@@ -57,20 +61,24 @@ pub(super) fn stopped_transfers(state: &Metadata, view: &LeaderView) -> Option<F
 }
 
 fn age_ms(state: &Metadata, view: &LeaderView, code: ProblemCode) -> u64 {
-    state.events.problem_since(code).map_or(0, |since_ns| view.now_ns.saturating_sub(since_ns) / 1_000_000)
+    state
+        .journal()
+        .events()
+        .problem_since(code)
+        .map_or(0, |since_ns| view.now_ns.saturating_sub(since_ns) / 1_000_000)
 }
 
 pub(super) fn many_snapshots(state: &Metadata, view: &LeaderView) -> Option<Finding> {
     const CODE: ProblemCode = ProblemCode::SnapshotsMany;
     let limits = [
         (
-            state.snapshots.len() as u64,
+            state.history().snapshots().len() as u64,
             SNAPSHOTS_MAX as u64,
             "snapshots",
             "At the limit, schedules and mirrors stop. Delete snapshots; `cairn snapshot list` shows them.",
         ),
         (
-            state.last_snapshot(),
+            state.history().last_snapshot(),
             FileId::SNAPSHOT_MAX,
             "numbers for snapshots",
             "Numbers are never used again. Take snapshots less often, and mirror the files to a new cluster in time.",

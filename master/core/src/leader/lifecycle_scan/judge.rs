@@ -31,9 +31,9 @@ impl<'a> Judge<'a> {
     pub fn has_object_expired(&self, object: &Listed) -> bool {
         let id = object.info.version.file;
         let length = object.info.version.length;
-        let inode = &self.state.tree.inodes()[&id];
+        let inode = &self.state.namespace().tree().inodes()[&id];
         // Programs rely on the directories that they have made, even on empty ones.
-        if self.state.tree.is_directory(id) && inode.origin() != Origin::DirectoryKey {
+        if self.state.namespace().tree().is_directory(id) && inode.origin() != Origin::DirectoryKey {
             return false;
         }
         let tags = self.xattr(id, TAGS_XATTR).into_iter().flat_map(|all| all.split(|byte| *byte == b'&'));
@@ -54,7 +54,7 @@ impl<'a> Judge<'a> {
     }
 
     fn xattr(&self, id: FileId, name: &[u8]) -> Option<&[u8]> {
-        let all = &self.state.tree.extras().get(&id)?.xattrs;
+        let all = &self.state.namespace().tree().extras().get(&id)?.xattrs;
         all.iter().find(|(known, _)| known == name).map(|(_, value)| &value[..])
     }
 }

@@ -6,7 +6,7 @@
 //! time of day is only needed across a reboot.
 
 use super::CLOCK_SKEW_NS_MAX;
-use crate::events::Events;
+use crate::state::journal::events::Events;
 use bincode::{Decode, Encode};
 use common::units::format_age;
 use common::wire::client_master::{ContactGap, MajorityContact};

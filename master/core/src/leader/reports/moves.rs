@@ -122,7 +122,7 @@ impl PrimaryMoves {
 }
 
 fn is_suspected(state: &Metadata, store: StoreId) -> bool {
-    state.store(store).is_some_and(|store| store.suspected)
+    state.storage().store(store).is_some_and(|store| store.suspected)
 }
 
 impl Leadership {
@@ -139,7 +139,7 @@ impl Leadership {
         report: &PrimaryReport,
     ) -> Answer<Decision> {
         let PrimaryReport { ref reporter, handle, epoch, failure } = *report;
-        let config = state.config_unless_lost(handle)?;
+        let config = state.storage().config_unless_lost(handle)?;
         let is_live = self.leases.liveness(now, state, config.primary) == StoreLiveness::Live;
         if config.epoch != epoch || !is_live {
             return self.on_silent_primary(now, state, handle, epoch);
@@ -209,7 +209,7 @@ impl Leadership {
         require(is_secondary, Code::BadArgument, format_args!("{to} is no secondary of {handle}"))?;
         // A new primary that could neither reach nor remove the old one would stop the chunk for all clients.
         if !Mutant::MovesWithoutSpare.on() {
-            state.may_remove_replicas(handle, &[primary])?;
+            state.storage().may_remove_replicas(state.step(), handle, &[primary])?;
         }
         let is_fit = self.leases.liveness(now, state, to) == StoreLiveness::Live && !is_suspected(state, to);
         require(is_fit, Code::Frozen, format_args!("{to} is down or suspected"))?;

@@ -3,28 +3,29 @@
 //! replicas would have to free it as of the same moment, which needs an operation of its own in the data
 //! path. With smaller chunks, punching frees more.
 
-use crate::chunks::placement::PlacementHint;
-use crate::namespace::quota::admission::QuotaDemand;
-use crate::stores::fullness::FillLimit;
-use crate::tree::inode::FilePart;
+use super::ChunkOps;
+use crate::state::namespace::quota::admission::QuotaDemand;
+use crate::state::storage::placement::PlacementHint;
+use crate::state::storage::stores::fullness::FillLimit;
 use crate::tree::totals::Totals;
-use crate::{Answer, Metadata, require};
+use crate::{Answer, require};
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::MasterReply;
 use common::{ChunkHandle, Code, Feature, FileId};
-use std::collections::BTreeSet;
 
-impl Metadata {
+impl ChunkOps<'_> {
     pub(crate) fn add_hole(&mut self, id: FileId, index: u32, length: u64) -> Answer<MasterReply> {
-        let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
+        let file = self.namespace.tree().file(id).ok_or(Code::NoSuchFileId)?;
         let count = file.parts().len();
-        let last_open =
-            file.parts().last().is_some_and(|p| self.chunks.get(&p.handle).is_some_and(|c| !c.sealed));
+        let last_open = file
+            .parts()
+            .last()
+            .is_some_and(|p| self.storage.chunks().get(&p.handle).is_some_and(|c| !c.sealed));
         let fits = index as usize == count && !last_open && length <= i64::MAX as u64 - file.length();
         require(fits, Code::WrongChunkIndex, format_args!("the file has {count} chunks, not {index}"))?;
-        self.may_grow(id, Totals::of_bytes(length))?;
-        self.push_part(id, ChunkHandle::HOLE, length);
-        Ok(MasterReply::Chunk(self.chunk_info(id, count)?))
+        self.namespace.may_grow(self.step, id, Totals::of_bytes(length))?;
+        self.namespace.push_part(self.step, id, ChunkHandle::HOLE, length);
+        Ok(MasterReply::Chunk(self.contents().chunk_info(id, count)?))
     }
 
     pub(crate) fn fill_hole(
@@ -34,7 +35,7 @@ impl Metadata {
         hint: PlacementHint,
         now: i64,
     ) -> Answer<MasterReply> {
-        let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
+        let file = self.namespace.tree().file(id).ok_or(Code::NoSuchFileId)?;
         let mut start = 0;
         let index = file.parts().iter().position(|part| {
             start += part.length;
@@ -44,24 +45,24 @@ impl Metadata {
         let hole = file.parts()[index];
         start -= hole.length;
         if hole.handle != ChunkHandle::HOLE {
-            return Ok(MasterReply::Chunk(self.chunk_info(id, index)?));
+            return Ok(MasterReply::Chunk(self.contents().chunk_info(id, index)?));
         }
-        let policy = self.stamp_of(&self.tree, id).clone();
+        let policy = self.namespace.stamp_of(self.namespace.tree(), id).clone();
         let whole = policy.chunk_bytes.unwrap_or(CHUNK_BYTES_MAX);
         let from = (offset / whole * whole).max(start);
         let to = (offset / whole * whole + whole).min(start + hole.length);
-        let handle = self.new_chunk(id, &policy, hint, FillLimit::Ordinary)?;
-        let mut inode = self.tree.inodes()[&id].clone();
+        let handle = self.storage.new_chunk(self.step, id, &policy, hint, FillLimit::Ordinary)?;
+        let mut inode = self.namespace.tree().inodes()[&id].clone();
         inode.file_mut().fill_hole(index, handle, from - start, to - from);
-        self.tree.put_inode(id, inode);
-        self.clear_object_metadata_if_tagged(id);
-        self.tree.on_data_changed(id);
-        self.chunks.change(handle, |chunk| {
+        self.namespace.tree_mut().put_inode(id, inode);
+        self.namespace.clear_object_metadata_if_tagged(self.step, id);
+        self.namespace.tree_mut().on_data_changed(id);
+        self.storage.chunks_mut().change(handle, |chunk| {
             chunk.length = to - from;
             chunk.sealed = true;
         });
         let index = index + usize::from(from > start);
-        Ok(MasterReply::Chunk(self.chunk_info(id, index)?))
+        Ok(MasterReply::Chunk(self.contents().chunk_info(id, index)?))
     }
 
     /// Adds a hole up to `offset` and an open chunk there, for a write beyond the end of a file. This is one
@@ -73,34 +74,20 @@ impl Metadata {
         hint: PlacementHint,
         now: i64,
     ) -> Answer<MasterReply> {
-        let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
+        let file = self.namespace.tree().file(id).ok_or(Code::NoSuchFileId)?;
         let gap = offset - file.length();
         let index = file.parts().len() + 1;
         // Only the primary knows how long an open chunk is.
-        let is_possible = gap > 0 && offset < i64::MAX as u64 && !self.tree.inodes()[&id].has_open_chunk;
+        let is_possible =
+            gap > 0 && offset < i64::MAX as u64 && !self.namespace.tree().inodes()[&id].has_open_chunk;
         let about = "the offset lies beyond the end of the file";
-        require(is_possible && self.rules.has(Feature::FillsBeyondEnd), Code::BeyondEnd, about)?;
+        require(is_possible && self.step.has(Feature::FillsBeyondEnd), Code::BeyondEnd, about)?;
         let demand = QuotaDemand::new(Totals::NOTHING, Totals::of_bytes(gap + 1));
         let handle = self.new_chunk_for(id, demand, hint, FillLimit::Ordinary)?;
-        self.push_part(id, ChunkHandle::HOLE, gap);
-        self.push_part(id, handle, 0);
-        self.tree.touch(id, now, now);
-        self.on_writer_seen(id);
-        Ok(MasterReply::Chunk(self.chunk_info(id, index)?))
-    }
-
-    /// Turns whole chunks into holes, and releases them as a truncation does.
-    pub(crate) fn punch(&mut self, id: FileId, chunks: &[ChunkHandle], now: i64) -> Answer<MasterReply> {
-        let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
-        let wanted: BTreeSet<ChunkHandle> = chunks.iter().copied().collect();
-        let may_go = |part: &&FilePart| {
-            wanted.contains(&part.handle) && self.chunks.get(&part.handle).is_some_and(|chunk| chunk.sealed)
-        };
-        let gone: BTreeSet<ChunkHandle> =
-            file.parts().iter().filter(may_go).map(|part| part.handle).collect();
-        let mut inode = self.tree.inodes()[&id].clone();
-        inode.file_mut().punch(&gone);
-        self.put_shortened_file(id, inode, gone, now);
-        Ok(MasterReply::Done)
+        self.namespace.push_part(self.step, id, ChunkHandle::HOLE, gap);
+        self.namespace.push_part(self.step, id, handle, 0);
+        self.namespace.tree_mut().touch(id, now, now);
+        self.namespace.on_writer_seen(self.step, id);
+        Ok(MasterReply::Chunk(self.contents().chunk_info(id, index)?))
     }
 }

@@ -3,7 +3,7 @@
 //! up the first half before its reply recalls the directory. If other clients fill the quota, each holder can
 //! exceed it by its unsent changes.
 
-use crate::Metadata;
+use super::DelegationOps;
 use crate::tree::totals::Totals;
 use common::wire::client_master::MasterReply;
 use common::wire::delegation::{
@@ -15,27 +15,25 @@ use std::collections::BTreeSet;
 const HEADROOM: Totals =
     Totals { entries: 2 * UNSENT_CHANGES_MAX as u64, bytes: 2 * UNSENT_BYTES_MAX as u128 };
 
-impl Metadata {
-    /// The nearest directory with a quota, from this one upwards.
-    pub(super) fn nearest_quota(&self, directory: FileId) -> Option<FileId> {
-        self.tree.inodes().get(&directory)?;
-        self.tree.upwards(directory).find(|at| self.quotas.contains_key(at))
-    }
-
+impl DelegationOps<'_> {
     pub(super) fn has_quota_headroom(&self, directory: FileId) -> bool {
-        self.tree.inodes().contains_key(&directory)
-            && self.within_quotas(directory, Totals::NOTHING, HEADROOM, |_| false).is_ok()
+        self.namespace.tree().inodes().contains_key(&directory)
+            && self
+                .namespace
+                .within_quotas(self.step, directory, Totals::NOTHING, HEADROOM, |_| false)
+                .is_ok()
     }
 
     /// The reply to an applied batch. If the batch added a name under a quota without headroom, the reply
     /// recalls all the holder's directories, since finding those under the quota would be slow.
     pub(super) fn recalls_for_quotas(&self, holder: ClientId, changes: &[Change]) -> MasterReply {
-        if self.quotas.is_empty() {
+        if self.namespace.quotas().is_empty() {
             return MasterReply::Done;
         }
         let changed: BTreeSet<FileId> =
             changes.iter().filter_map(|change| Some(change.new_place()?.directory)).collect();
-        let is_full = |at: FileId| self.delegated_to(at) == Some(holder) && !self.has_quota_headroom(at);
+        let is_full =
+            |at: FileId| self.sharing.delegated_to(at) == Some(holder) && !self.has_quota_headroom(at);
         if changed.into_iter().any(is_full) {
             MasterReply::Delegation(DelegationReply::Recalls(DirectoryRecalls {
                 directories: vec![],

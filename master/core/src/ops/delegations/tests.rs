@@ -70,9 +70,9 @@ fn a_late_copy_of_an_old_batch_changes_nothing() {
     }
     let late = masters.make(1, FileId(first.0 + 1), "a");
     assert!(matches!(late, MasterReply::Refused { code: Code::OutsideWindow, .. }), "{late:?}");
-    assert!(masters.state.is_delegation_holder(HOLDER));
+    assert!(masters.state.sharing().is_delegation_holder(HOLDER));
     assert_ne!(masters.make(4, FileId(first.0 + 4), "d"), MasterReply::Done, "batch 3 is missing");
-    assert!(!masters.state.is_delegation_holder(HOLDER));
+    assert!(!masters.state.sharing().is_delegation_holder(HOLDER));
     masters.state.check();
 }
 
@@ -82,8 +82,9 @@ fn a_directory_is_removed_only_after_its_own_holder_has_returned_it() {
     let directory = masters.number();
     masters.make(1, directory, "d");
     let path = entry_path(FileId::ROOT, b"d");
-    let conflict =
-        |masters: &Masters, mutation| masters.state.mutation_conflict(Requester::Client(CLIENT), &mutation);
+    let conflict = |masters: &Masters, mutation| {
+        masters.state.conflicts().mutation_conflict(Requester::Client(CLIENT), &mutation)
+    };
     let wanted = Some(DelegationConflict { holder: HOLDER, directory, recalls_all: false });
     let remove = Mutation::Unlink { path: path.clone(), recursive: false, only: ExpectedKind::Anything };
     assert_eq!(conflict(&masters, remove.clone()), wanted);
@@ -109,7 +110,7 @@ fn a_directory_is_removed_only_after_its_own_holder_has_returned_it() {
     assert_eq!(conflict(&masters, policy), all, "its holder creates files by the present policy");
     // A quota is set after a look at the usage, which must find a new directory.
     let usage = MasterRequest::Usage { path: entry_path(directory, b"new") };
-    assert_eq!(masters.state.delegation_conflict(Requester::Other, &usage), wanted);
+    assert_eq!(masters.state.conflicts().delegation_conflict(Requester::Other, &usage), wanted);
     let directories = vec![directory];
     masters.delegation(DelegationRequest::Return { holder: HOLDER, directories, recalled: true });
     assert_eq!(conflict(&masters, remove), None);
@@ -146,17 +147,21 @@ fn a_change_concerns_its_names_and_the_attributes_in_every_directory_that_names_
     };
     let named = place(root, Some(b"x"), Some(x), changed);
     let linked = place(d, None, Some(x), changed);
-    assert_eq!(state.affected_entries(&unlink(b"/x", false)), vec![named, linked]);
+    assert_eq!(state.caches().affected_entries(&unlink(b"/x", false)), vec![named, linked]);
     let whole = Mutation::Mkdir { path: b"/a/b".into(), parents: true, mode: 0o755, owner };
     let missing = place(root, Some(b"a"), None, changed);
-    assert_eq!(state.affected_entries(&whole), vec![missing], "nobody knows what is in a new directory");
+    assert_eq!(
+        state.caches().affected_entries(&whole),
+        vec![missing],
+        "nobody knows what is in a new directory"
+    );
     let moves = Mutation::Rename { from: b"/d".into(), to: b"/e".into(), replace: true };
     let from = [place(root, Some(b"d"), Some(d), for_paths), place(d, None, Some(d), changed)];
     let to = place(root, Some(b"e"), None, changed);
-    assert_eq!(state.affected_entries(&moves), [&from[..], &[to]].concat());
+    assert_eq!(state.caches().affected_entries(&moves), [&from[..], &[to]].concat());
     let passed = place(root, Some(b"d"), Some(d), CacheEffect::Traversed);
     let below = [passed, place(d, Some(b"z"), None, changed)];
-    assert_eq!(state.affected_entries(&mkdir(b"/d/z")), below, "its path leads through `d`");
-    assert_eq!(state.affected_entries(&unlink(b"/d", true)), from);
-    assert_eq!(state.affected_entries(&Mutation::KeepOrphans { files: vec![x] }), vec![]);
+    assert_eq!(state.caches().affected_entries(&mkdir(b"/d/z")), below, "its path leads through `d`");
+    assert_eq!(state.caches().affected_entries(&unlink(b"/d", true)), from);
+    assert_eq!(state.caches().affected_entries(&Mutation::KeepOrphans { files: vec![x] }), vec![]);
 }

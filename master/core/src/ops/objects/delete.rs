@@ -1,10 +1,11 @@
 //! Deletes objects, uploads and buckets, and the directories that were only there for them.
 
-use super::place::{AccessIntent, Bucket, KeyPath};
+use super::ObjectOps;
 use crate::tree::inode::Origin;
 use crate::tree::uploads::is_uploads;
 use crate::tree::{or_not_found, require_at};
-use crate::{Answer, ClientScope, Metadata, require_rules};
+use crate::views::keys::{AccessIntent, Bucket, KeyPath};
+use crate::{Answer, ClientScope, require_rules};
 use common::wire::objects::{Condition, DeleteObjects, Deletion, UPLOADS};
 use common::wire::path::entry_path;
 use common::{Code, Feature, FileId};
@@ -12,36 +13,39 @@ use common::{Code, Feature, FileId};
 /// Maximum number of directories that `Deletion::EmptyTree` examines, while all other changes wait.
 const EMPTY_TREE_DIRECTORIES_MAX: u64 = 20_000;
 
-fn uploads_of(state: &Metadata, bucket: FileId) -> Option<FileId> {
-    state.tree.child(bucket, UPLOADS.as_bytes()).filter(|uploads| state.tree.is_directory(*uploads))
-}
-
-fn is_empty(state: &Metadata, bucket: FileId) -> bool {
-    let ignored = uploads_of(state, bucket).filter(|uploads| state.entry_count(*uploads) == Some(0));
-    state.entry_count(bucket) == Some(ignored.is_some().into())
-}
-
-/// Whether a bucket has nothing but uploads, and directories that are no objects and have no settings.
-fn has_only_directories(state: &Metadata, bucket: FileId) -> bool {
-    let tree = &state.tree;
-    let uploads = uploads_of(state, bucket);
-    let mut unvisited = vec![bucket];
-    let mut count = 0;
-    while let Some(directory) = unvisited.pop() {
-        for (child, _) in tree.entries(directory).filter(|(child, _)| Some(*child) != uploads) {
-            count += 1;
-            let is_object =
-                !tree.is_directory(child) || tree.inodes()[&child].origin() == Origin::DirectoryKey;
-            if is_object || state.has_settings(child) || count > EMPTY_TREE_DIRECTORIES_MAX {
-                return false;
-            }
-            unvisited.push(child);
-        }
+impl ObjectOps<'_> {
+    fn uploads_of(&self, bucket: FileId) -> Option<FileId> {
+        self.namespace
+            .tree()
+            .child(bucket, UPLOADS.as_bytes())
+            .filter(|uploads| self.namespace.tree().is_directory(*uploads))
     }
-    true
-}
 
-impl Metadata {
+    fn is_empty_bucket(&self, bucket: FileId) -> bool {
+        let ignored = self.uploads_of(bucket).filter(|uploads| self.trees().entry_count(*uploads) == Some(0));
+        self.trees().entry_count(bucket) == Some(ignored.is_some().into())
+    }
+
+    /// Whether a bucket has nothing but uploads, and directories that are no objects and have no settings.
+    fn has_only_directories(&self, bucket: FileId) -> bool {
+        let tree = self.namespace.tree();
+        let uploads = self.uploads_of(bucket);
+        let mut unvisited = vec![bucket];
+        let mut count = 0;
+        while let Some(directory) = unvisited.pop() {
+            for (child, _) in tree.entries(directory).filter(|(child, _)| Some(*child) != uploads) {
+                count += 1;
+                let is_object =
+                    !tree.is_directory(child) || tree.inodes()[&child].origin() == Origin::DirectoryKey;
+                if is_object || self.has_settings(child) || count > EMPTY_TREE_DIRECTORIES_MAX {
+                    return false;
+                }
+                unvisited.push(child);
+            }
+        }
+        true
+    }
+
     /// Carries out `DeleteObjects`, and returns why each deletion was refused. `by` is the client if it is
     /// limited to a directory.
     pub(crate) fn delete_objects(
@@ -51,15 +55,15 @@ impl Metadata {
         now: i64,
     ) -> Answer<Vec<Option<Code>>> {
         // Masters of earlier builds could not read the result in a Raft snapshot.
-        require_rules(self.rules, Feature::Objects, "objects")?;
+        require_rules(self.step.rules, Feature::Objects, "objects")?;
         if request.deletions.is_empty() {
             return Ok(vec![]);
         }
-        let bucket = self.resolve_bucket(by, &request.bucket)?;
+        let bucket = self.keys().resolve_bucket(by, &request.bucket)?;
         let needs_bucket = request.deletions.iter().any(|deletion| !matches!(deletion, Deletion::Unnamed(_)));
         // `NoRight` is reported per deletion. Otherwise the form of the reply would reveal whether the bucket
         // exists.
-        if let Err(refusal) = self.walk_allowed(&bucket, &[], b"")
+        if let Err(refusal) = self.keys().walk_allowed(&bucket, &[], b"")
             && refusal.code == Code::NoBucket
             && needs_bucket
         {
@@ -69,16 +73,16 @@ impl Metadata {
             Deletion::Key { key, condition } => self.delete_key(&bucket, key, *condition, request.trash, now),
             Deletion::Unnamed(file) => {
                 if self.is_own_upload(by, *file) {
-                    self.delete_unnamed(*file, now);
+                    self.expiry_ops().delete_unnamed(*file, now);
                 }
                 Ok(())
             }
             Deletion::Upload(upload) => self.delete_upload(&bucket, upload, now),
             Deletion::EmptyDirectory(name) => {
-                self.delete_directory(&bucket, name, is_empty, request.trash, now)
+                self.delete_directory(&bucket, name, Self::is_empty_bucket, request.trash, now)
             }
             Deletion::EmptyTree(name) => {
-                self.delete_directory(&bucket, name, has_only_directories, request.trash, now)
+                self.delete_directory(&bucket, name, Self::has_only_directories, request.trash, now)
             }
         };
         Ok(request.deletions.iter().map(|deletion| delete(deletion).err().map(|why| why.code)).collect())
@@ -92,14 +96,14 @@ impl Metadata {
         trash: bool,
         now: i64,
     ) -> Answer<()> {
-        let place = self.resolve_key(bucket, key, AccessIntent::Write)?;
-        let object = self.object_at(&place);
-        self.check_object_condition(condition, object, key)?;
+        let place = self.keys().resolve_key(bucket, key, AccessIntent::Write)?;
+        let object = self.keys().object_at(&place);
+        self.objects().check_object_condition(condition, object, key)?;
         match object {
             None => {}
             Some(directory) if place.ends_with_slash => {
-                self.set_object_metadata(directory, vec![], None);
-                self.tree.change(directory, |inode| {
+                self.namespace.set_object_metadata(directory, vec![], None);
+                self.namespace.tree_mut().change(directory, |inode| {
                     inode.set_origin(Origin::Put);
                     inode.ctime_ns = now;
                 });
@@ -116,8 +120,8 @@ impl Metadata {
     fn delete_upload(&mut self, bucket: &Bucket, upload: &[u8], now: i64) -> Answer<()> {
         // Only the gateway knows the key of the upload, and checks that an S3 key may write it.
         bucket.permits(AccessIntent::Write, &[], upload)?;
-        self.visible_directory(bucket)?;
-        let upload = self.resolve_upload(bucket, upload)?;
+        self.keys().visible_directory(bucket)?;
+        let upload = self.keys().resolve_upload(bucket, upload)?;
         self.remove_upload(&upload, now);
         Ok(())
     }
@@ -126,20 +130,21 @@ impl Metadata {
         &mut self,
         bucket: &Bucket,
         name: &[u8],
-        may_go: fn(&Metadata, FileId) -> bool,
+        may_go: fn(&Self, FileId) -> bool,
         trash: bool,
         now: i64,
     ) -> Answer<()> {
-        let place = self.resolve_key(bucket, name, AccessIntent::Write)?;
+        let place = self.keys().resolve_key(bucket, name, AccessIntent::Write)?;
         // Require access to the parent, so that no client removes the directory to which it is limited.
-        self.walk_allowed(bucket, &place.names[..place.names.len() - 1], name)?;
-        let directory = or_not_found(place.inode().filter(|id| self.tree.is_directory(*id)), name)?;
+        self.keys().walk_allowed(bucket, &place.names[..place.names.len() - 1], name)?;
+        let directory =
+            or_not_found(place.inode().filter(|id| self.namespace.tree().is_directory(*id)), name)?;
         require_at(may_go(self, directory), Code::NotEmpty, name)?;
-        self.refuse_with_snapshots(directory, name)?;
+        self.trees().refuse_with_snapshots(directory, name)?;
         // The directory goes into the trash, too, because the paths of its deleted objects are relative to
         // it. Uploads always go there, since a program may have moved files into them.
         let has_uploads =
-            uploads_of(self, directory).is_some_and(|uploads| self.entry_count(uploads) > Some(0));
+            self.uploads_of(directory).is_some_and(|uploads| self.trees().entry_count(uploads) > Some(0));
         self.remove_key(bucket, &place, trash || has_uploads, now);
         self.prune_empty_dirs(&place, place.names.len() - 1, now);
         Ok(())
@@ -154,12 +159,12 @@ impl Metadata {
         }
         // The path begins at the bucket, since the directories below it may be removed with this key.
         let path = entry_path(place.inodes[0], place.key);
-        self.change_keeping_origin(parent, |state| state.delete_entry(parent, name, &path, now));
+        self.change_keeping_origin(parent, |ops| ops.name_ops().delete_entry(parent, name, &path, now));
     }
 
     /// Removes a name, bypassing the trash. The file stays for a while for current readers.
     pub(super) fn remove_name(&mut self, parent: FileId, name: &[u8], now: i64) {
-        self.change_keeping_origin(parent, |state| state.discard_entry(parent, name, now));
+        self.change_keeping_origin(parent, |ops| ops.name_ops().discard_entry(parent, name, now));
     }
 
     /// Removes the empty implicit directory at this depth of a key's path, and the ancestors that become
@@ -167,10 +172,10 @@ impl Metadata {
     pub(super) fn prune_empty_dirs(&mut self, place: &KeyPath, depth: usize, now: i64) {
         let goes = |at: &usize| {
             let directory = place.inodes[*at];
-            self.tree.inodes()[&directory].origin() == Origin::Put
-                && self.entry_count(directory) == Some((*at < depth).into())
+            self.namespace.tree().inodes()[&directory].origin() == Origin::Put
+                && self.trees().entry_count(directory) == Some((*at < depth).into())
                 && !self.has_settings(directory)
-                && self.snapshots.values().all(|snapshot| snapshot.head.root != directory)
+                && self.history.snapshots().values().all(|snapshot| snapshot.head.root != directory)
         };
         if let Some(highest) = (1..=depth).rev().take_while(goes).last() {
             self.remove_name(place.inodes[highest - 1], place.names[highest - 1], now);
@@ -179,12 +184,12 @@ impl Metadata {
 
     /// Whether a directory has settings of its own, or is the root of a client or S3 key.
     fn has_settings(&self, directory: FileId) -> bool {
-        self.tree.policies().get(&directory).is_some_and(|policy| *policy != Default::default())
-            || self.quotas.contains_key(&directory)
-            || self.erasure_policies.contains_key(&directory)
-            || self.retention.plans().contains_key(&directory)
-            || self.lifecycles.all().contains_key(&directory)
-            || self.cold_policies.contains_key(&directory)
-            || self.access.client_roots.contains_key(&directory)
+        self.namespace.tree().policies().get(&directory).is_some_and(|policy| *policy != Default::default())
+            || self.namespace.quotas().contains_key(&directory)
+            || self.namespace.erasure_policies().contains_key(&directory)
+            || self.history.retention().plans().contains_key(&directory)
+            || self.namespace.lifecycles().all().contains_key(&directory)
+            || self.namespace.cold_policies().contains_key(&directory)
+            || self.access.is_client_root(directory)
     }
 }

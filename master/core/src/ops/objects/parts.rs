@@ -5,11 +5,11 @@
 //! holds would be deleted or overwritten while the snapshot needs it. So such parts are refused, and the
 //! client copies them.
 
-use super::place::{Bucket, KeyPath};
-use crate::requests::keys::names_of_upload;
+use super::ObjectOps;
 use crate::tree::inode::{Body, Origin};
-use crate::tree::{refuse, require_at};
-use crate::{Answer, Metadata, require};
+use crate::tree::require_at;
+use crate::views::keys::KeyPath;
+use crate::{Answer, require};
 use common::wire::objects::{LEFT_OUT_MAX, Version, is_key_name};
 use common::{ChunkHandle, Code, FileId, Mutant};
 use std::collections::BTreeSet;
@@ -28,19 +28,7 @@ pub(super) struct UploadParts {
     pub policy: Option<u32>,
 }
 
-impl Metadata {
-    /// The directory of an upload, if it can be removed. It can lie outside the directory of an S3 key.
-    pub(super) fn resolve_upload<'a>(&self, bucket: &Bucket, upload: &'a [u8]) -> Answer<KeyPath<'a>> {
-        let names = names_of_upload(upload);
-        let inodes = self.inodes_along(self.walk_allowed(&bucket.without_s3_key(), &[], b"")?[0], &names);
-        let place = KeyPath { key: upload, names, ends_with_slash: true, inodes };
-        let is_upload = |id: &FileId| id.snapshot_and_file().0 == 0 && self.tree.is_directory(*id);
-        match place.inode().filter(is_upload) {
-            Some(directory) => self.refuse_with_snapshots(directory, upload).map(|()| place),
-            None => refuse(Code::NoUpload, upload),
-        }
-    }
-
+impl ObjectOps<'_> {
     /// Removes the directory of an upload. What is in it is deleted later, in bounded steps.
     pub(super) fn remove_upload(&mut self, upload: &KeyPath, now: i64) {
         let (parent, name) = upload.entry();
@@ -58,30 +46,36 @@ impl Metadata {
     ) -> Answer<UploadParts> {
         let directory = upload.inode().expect("`upload` found it");
         let can_move = |holds: bool, why_not: &str| require(holds, Code::PartsShared, why_not);
-        can_move(self.entry_count(directory) <= Some(PARTS_MAX + LEFT_OUT_MAX as u64), "too many parts")?;
+        can_move(
+            self.trees().entry_count(directory) <= Some(PARTS_MAX + LEFT_OUT_MAX as u64),
+            "too many parts",
+        )?;
         let left_out: BTreeSet<&FileId> = left_out.iter().collect();
-        let used =
-            self.tree.entries(directory).filter(|(id, name)| is_key_name(name) && !left_out.contains(id));
-        let files: Vec<FileId> = used.map(|(id, _)| id).filter(|id| self.is_file(*id)).collect();
-        let versions = files.iter().map(|id| self.object_info(*id).version);
+        let used = self
+            .namespace
+            .tree()
+            .entries(directory)
+            .filter(|(id, name)| is_key_name(name) && !left_out.contains(id));
+        let files: Vec<FileId> = used.map(|(id, _)| id).filter(|id| self.trees().is_file(*id)).collect();
+        let versions = files.iter().map(|id| self.objects().object_info(*id).version);
         require_at(Version::digest(versions) == digest, Code::PartsChanged, upload.key)?;
         // A part with `Origin::Put` has never left this directory. So if any snapshot holds the part, the
         // directory's latest snapshot does, and one search serves all parts.
-        let snapshot = self.snapshots.values().rev().find(|snapshot| snapshot.contains(directory));
+        let snapshot = self.history.snapshots().values().rev().find(|snapshot| snapshot.contains(directory));
         let mut length = 0u64;
         let mut chunks = 0;
         let mut policy = None;
         for id in &files {
-            let inode = &self.tree.inodes()[id];
+            let inode = &self.namespace.tree().inodes()[id];
             let Body::File(file) = &inode.body else { unreachable!("only files are used") };
             let is_as_put =
-                inode.origin() == Origin::Put && !inode.has_open_chunk && !self.is_overwriting(*id);
+                inode.origin() == Origin::Put && !inode.has_open_chunk && !self.sharing.is_overwriting(*id);
             can_move(is_as_put, "a part was changed through a mount")?;
             chunks += file.parts().len();
             length = length.saturating_add(file.length());
             can_move(chunks <= MOVED_CHUNKS_MAX && length <= i64::MAX as u64, "too many chunks")?;
             let is_needed = snapshot.is_some_and(|snapshot| snapshot.holds_file(*id))
-                || file.parts().iter().any(|part| self.snapshots.is_forking(part.handle));
+                || file.parts().iter().any(|part| self.history.snapshots().is_forking(part.handle));
             can_move(!is_needed || Mutant::NeededPartsMoved.on(), "a snapshot holds a part")?;
             can_move(file.parts().iter().all(|part| part.length > 0), "a part has an empty chunk")?;
             let has_same_policy = file.length() == 0 || *policy.get_or_insert(inode.policy) == inode.policy;
@@ -92,18 +86,18 @@ impl Metadata {
 
     /// Moves the chunks of the parts to an empty file.
     pub(super) fn concat_parts(&mut self, parts: &UploadParts, to: FileId) {
-        let mut whole = self.tree.inodes()[&to].clone();
+        let mut whole = self.namespace.tree().inodes()[&to].clone();
         for id in &parts.files {
-            let mut inode = self.tree.inodes()[id].clone();
+            let mut inode = self.namespace.tree().inodes()[id].clone();
             for part in inode.file_mut().parts() {
                 whole.file_mut().push(part.handle, part.length);
                 if part.handle != ChunkHandle::HOLE {
-                    self.chunks.change(part.handle, |chunk| chunk.file = to);
+                    self.storage.chunks_mut().change(part.handle, |chunk| chunk.file = to);
                 }
             }
             inode.file_mut().truncate_parts(0, None);
-            self.tree.put_file(*id, inode);
+            self.namespace.tree_mut().put_file(*id, inode);
         }
-        self.tree.put_file(to, whole);
+        self.namespace.tree_mut().put_file(to, whole);
     }
 }

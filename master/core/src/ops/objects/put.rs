@@ -1,23 +1,20 @@
 //! Stores an object under a key, and creates the missing directories.
 
-use super::ATTRIBUTE_PREFIX;
+use super::ObjectOps;
 use super::parts::UploadParts;
-use super::place::{AccessIntent, Bucket, KeyPath};
-use crate::namespace::quota::admission::{DemandKind, QuotaDemand};
+use crate::state::namespace::descriptions::attributes_len;
+use crate::state::namespace::files::FILE_MODE;
+use crate::state::namespace::quota::admission::{DemandKind, QuotaDemand};
 use crate::tree::inode::{Inode, Origin};
 use crate::tree::totals::Totals;
 use crate::tree::uploads::is_uploads;
 use crate::tree::{or_not_found, refuse, require_at};
-use crate::{Answer, ClientScope, Metadata, require, require_rules};
-use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
+use crate::views::keys::{AccessIntent, Bucket, KeyPath};
+use crate::{Answer, ClientScope, require, require_rules};
 use common::wire::client_master::Owner;
-use common::wire::objects::{
-    Attributes, Condition, ContentTag, ObjectInfo, PutObject, Source, UPLOAD_KEY_XATTR,
-};
+use common::wire::objects::{Condition, ObjectInfo, PutObject, Source, UPLOAD_KEY_XATTR};
 use common::{Code, Feature, FileId, Refusal};
-use std::collections::BTreeMap;
 
-const FILE_MODE: u16 = 0o644;
 const DIRECTORY_MODE: u16 = 0o755;
 /// Upload directories are private, so that users of mounts cannot read unfinished parts.
 const UPLOAD_MODE: u16 = 0o700;
@@ -43,11 +40,7 @@ struct UsageChange {
     attribute_bytes: u64,
 }
 
-fn attributes_len(attributes: &Attributes) -> u64 {
-    attributes.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum()
-}
-
-impl Metadata {
+impl ObjectOps<'_> {
     /// Carries out `PutObject`. `by` is the client if it is limited to a directory.
     pub(crate) fn put_object(
         &mut self,
@@ -56,9 +49,9 @@ impl Metadata {
         now: i64,
     ) -> Answer<ObjectInfo> {
         // Masters of earlier builds could not read the result in a Raft snapshot.
-        require_rules(self.rules, Feature::Objects, "objects")?;
-        let bucket = self.resolve_bucket(by, &put.bucket)?;
-        let place = self.resolve_key(&bucket, &put.key, AccessIntent::Write)?;
+        require_rules(self.step.rules, Feature::Objects, "objects")?;
+        let bucket = self.keys().resolve_bucket(by, &put.bucket)?;
+        let place = self.keys().resolve_key(&bucket, &put.key, AccessIntent::Write)?;
         let id = match &put.source {
             Source::Present => self.put_attributes(&place, put, now)?,
             Source::Empty if place.ends_with_slash => self.put_directory(&bucket, &place, put, now)?,
@@ -67,15 +60,15 @@ impl Metadata {
             }
             _ => self.put_data(by, &bucket, &place, put, now)?,
         };
-        Ok(self.object_info(id))
+        Ok(self.objects().object_info(id))
     }
 
     fn put_attributes(&mut self, place: &KeyPath, put: &PutObject, now: i64) -> Answer<FileId> {
-        let id = or_not_found(self.object_at(place), place.key)?;
-        self.check_object_condition(put.condition, Some(id), place.key)?;
-        let attributes = self.validated_attributes(Some(id), &put.attributes)?;
-        self.check_metadata_quota(id, &attributes)?;
-        self.update_object_metadata(id, attributes, self.tree.tags().get(id), now);
+        let id = or_not_found(self.keys().object_at(place), place.key)?;
+        self.objects().check_object_condition(put.condition, Some(id), place.key)?;
+        let attributes = self.namespace.validated_attributes(Some(id), &put.attributes)?;
+        self.namespace.check_metadata_quota(self.step, id, &attributes)?;
+        self.namespace.update_object_metadata(id, attributes, self.namespace.tree().tags().get(id), now);
         Ok(id)
     }
 
@@ -86,19 +79,19 @@ impl Metadata {
         put: &PutObject,
         now: i64,
     ) -> Answer<FileId> {
-        let there = place.inode().filter(|id| self.tree.is_directory(*id));
+        let there = place.inode().filter(|id| self.namespace.tree().is_directory(*id));
         // Creating a bucket must fail if its directory exists, even if that directory is not listed as a key.
-        let object = if put.condition == Condition::Absent { there } else { self.object_at(place) };
-        self.check_object_condition(put.condition, object, place.key)?;
-        let attributes = self.validated_attributes(there, &put.attributes)?;
+        let object = if put.condition == Condition::Absent { there } else { self.keys().object_at(place) };
+        self.objects().check_object_condition(put.condition, object, place.key)?;
+        let attributes = self.namespace.validated_attributes(there, &put.attributes)?;
         if let Some(id) = there {
-            self.check_metadata_quota(id, &attributes)?;
-            self.update_object_metadata(id, attributes, put.tag, now);
+            self.namespace.check_metadata_quota(self.step, id, &attributes)?;
+            self.namespace.update_object_metadata(id, attributes, put.tag, now);
             return Ok(id);
         }
         let missing = self.missing_directories(place, place.names.len())?;
         // The first upload counts as one entry, although it also creates the bucket's uploads directory.
-        let is_first_upload = self.rules.has(Feature::Ledger)
+        let is_first_upload = self.step.has(Feature::Ledger)
             && (missing, place.names.len()) == (2, 2)
             && is_uploads(place.names[0])
             && attributes.iter().any(|(name, _)| name == UPLOAD_KEY_XATTR);
@@ -111,8 +104,8 @@ impl Metadata {
         };
         self.check_put_quotas(bucket, place, &usage)?;
         let id = self.make_directories(bucket, place, place.names.len(), now);
-        self.tree.change(id, |inode| inode.set_origin(Origin::DirectoryKey));
-        self.set_object_metadata(id, attributes, put.tag);
+        self.namespace.tree_mut().change(id, |inode| inode.set_origin(Origin::DirectoryKey));
+        self.namespace.set_object_metadata(id, attributes, put.tag);
         Ok(id)
     }
 
@@ -128,7 +121,7 @@ impl Metadata {
         // its own object.
         let upload = match &put.source {
             Source::Parts { upload, .. } | Source::CopiedParts { upload, .. } => {
-                Some(self.resolve_upload(bucket, upload)?)
+                Some(self.keys().resolve_upload(bucket, upload)?)
             }
             _ => None,
         };
@@ -137,16 +130,16 @@ impl Metadata {
             return Err(Refusal::new(Code::BadArgument, "the key lies in the directory of its own upload"));
         }
         let data = self.data_of(by, bucket, &put.source, upload.as_ref())?;
-        self.check_object_condition(put.condition, self.object_at(place), place.key)?;
+        self.objects().check_object_condition(put.condition, self.keys().object_at(place), place.key)?;
         let depth = place.names.len() - 1;
         let missing = self.missing_directories(place, depth)?;
         let old = place.inode();
-        if old.is_some_and(|old| self.tree.is_directory(old)) {
+        if old.is_some_and(|old| self.namespace.tree().is_directory(old)) {
             return refuse(Code::IsADirectory, &[place.key, b"/"].concat());
         }
         // A symlink or special file is not an object, but `Condition::Absent` must not replace it either.
         require_at(old.is_none() || put.condition != Condition::Absent, Code::Exists, place.key)?;
-        let attributes = self.validated_attributes(None, &put.attributes)?;
+        let attributes = self.namespace.validated_attributes(None, &put.attributes)?;
         if let ObjectData::Moved(file, from) = &data
             && from.key == place.key
         {
@@ -173,12 +166,12 @@ impl Metadata {
                 return Ok(file);
             }
             ObjectData::File(file, length) => {
-                self.declare_length(file, length);
-                self.forget_unnamed(file);
+                self.chunk_ops().declare_length(file, length);
+                self.namespace.forget_unnamed(file);
                 (file, None)
             }
-            ObjectData::Empty => (self.new_file(parent, None, now), None),
-            ObjectData::Parts(parts) => (self.new_file(parent, parts.policy, now), Some(parts)),
+            ObjectData::Empty => (self.namespace.new_file(parent, None, now), None),
+            ObjectData::Parts(parts) => (self.namespace.new_file(parent, parts.policy, now), Some(parts)),
         };
         self.link_new_inode(file, parent, name, FILE_MODE, now);
         if let Some(upload) = &upload {
@@ -187,7 +180,7 @@ impl Metadata {
         if let Some(parts) = parts {
             self.concat_parts(&parts, file);
         }
-        self.set_object_metadata(file, attributes, put.tag);
+        self.namespace.set_object_metadata(file, attributes, put.tag);
         Ok(file)
     }
 
@@ -203,12 +196,12 @@ impl Metadata {
             Source::File { file, length } | Source::CopiedParts { file, length, upload: _ } => {
                 require(self.is_own_upload(by, *file), Code::NoSuchFileId, file)?;
                 let about = format_args!("{file} cannot have {length} bytes");
-                require(self.may_have_length(*file, *length), Code::BadArgument, about)?;
+                require(self.namespace.may_have_length(self.step, *file, *length), Code::BadArgument, about)?;
                 Ok(ObjectData::File(*file, *length))
             }
             Source::Moved { from } => {
-                let from = self.resolve_key(bucket, from, AccessIntent::Write)?;
-                let file = or_not_found(self.object_at(&from), from.key)?;
+                let from = self.keys().resolve_key(bucket, from, AccessIntent::Write)?;
+                let file = or_not_found(self.keys().object_at(&from), from.key)?;
                 require_at(!from.ends_with_slash, Code::IsADirectory, from.key)?;
                 Ok(ObjectData::Moved(file, from))
             }
@@ -220,7 +213,7 @@ impl Metadata {
 
     /// Whether a file has never had a name, so that no snapshot holds it, and the caller may use it.
     pub(super) fn is_own_upload(&self, by: Option<&ClientScope>, file: FileId) -> bool {
-        self.unnamed.is_upload(file) && by.is_none_or(|by| self.is_within(by.root, file))
+        self.namespace.unnamed().is_upload(file) && by.is_none_or(|by| self.trees().is_within(by.root, file))
     }
 
     fn usage_change(
@@ -231,7 +224,13 @@ impl Metadata {
         upload: Option<&KeyPath>,
     ) -> UsageChange {
         // Removing one of several hard links frees no quota.
-        let weight = |id| if self.tree.link_count(id) == 1 { self.quota_cost(id) } else { Totals::NOTHING };
+        let weight = |id| {
+            if self.namespace.tree().link_count(id) == 1 {
+                self.namespace.quota_cost(self.step, id)
+            } else {
+                Totals::NOTHING
+            }
+        };
         let (file, source) = match data {
             ObjectData::Empty => (Totals::of_entries(1), upload),
             ObjectData::File(_, length) | ObjectData::Parts(UploadParts { length, .. }) => {
@@ -250,18 +249,24 @@ impl Metadata {
     /// Checks the quotas for a put. The refusal only names the directory and its usage if the request may see
     /// it.
     fn check_put_quotas(&self, bucket: &Bucket, place: &KeyPath, usage: &UsageChange) -> Answer<()> {
-        if self.quotas.is_empty() {
+        if self.namespace.quotas().is_empty() {
             return Ok(());
         }
         let deepest = place.inodes[place.inodes.len().min(place.names.len()) - 1];
-        for directory in self.tree.upwards(deepest).filter(|directory| self.quotas.contains_key(directory)) {
-            let source = usage.source.filter(|(source, _)| self.tree.encloses(directory, *source));
+        for directory in self
+            .namespace
+            .tree()
+            .upwards(deepest)
+            .filter(|directory| self.namespace.quotas().contains_key(directory))
+        {
+            let source =
+                usage.source.filter(|(source, _)| self.namespace.tree().encloses(directory, *source));
             let minus = usage.replaced + source.map_or(Totals::NOTHING, |(_, weight)| weight);
-            let plus = usage.added + self.attribute_cost(usage.attribute_bytes);
+            let plus = usage.added + self.namespace.attribute_cost(self.step, usage.attribute_bytes);
             let kind = DemandKind::NewName { directory: deepest };
             let demand =
                 QuotaDemand { freed: minus, added: plus, kind, adds_attributes: usage.attribute_bytes > 0 };
-            self.check_quota(directory, &demand).map_err(|refusal| {
+            self.namespace.check_quota(self.step, directory, &demand).map_err(|refusal| {
                 let depth = place.inodes.iter().position(|at| *at == directory);
                 let about = match depth.filter(|depth| bucket.can_see(&place.inodes[..=*depth])) {
                     None => "a directory above".into(),
@@ -274,21 +279,10 @@ impl Metadata {
         Ok(())
     }
 
-    /// Checks the quotas for replacing an object's attributes. The refusal omits the usage, which the request
-    /// may not be allowed to see.
-    fn check_metadata_quota(&self, id: FileId, attributes: &Attributes) -> Answer<()> {
-        let known = self.tree.extras().get(&id).into_iter().flat_map(|extra| &extra.xattrs);
-        let replaced: Attributes =
-            known.filter(|(name, _)| name.starts_with(ATTRIBUTE_PREFIX)).cloned().collect();
-        let [minus, plus] = [&replaced, attributes].map(|all| self.attribute_cost(attributes_len(all)));
-        self.check_inode_quotas(id, QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) })
-            .map_err(|refusal| Refusal::new(refusal.code, "it has no room for this metadata"))
-    }
-
     /// How many of the first `depth` names of a key have to be created as directories.
     fn missing_directories(&self, place: &KeyPath, depth: usize) -> Answer<u64> {
         let there = depth.min(place.inodes.len() - 1);
-        if self.tree.is_directory(place.inodes[there]) {
+        if self.namespace.tree().is_directory(place.inodes[there]) {
             Ok((depth - there) as u64)
         } else {
             Err(Refusal::new(Code::NotADirectory, place.key_prefix(there)))
@@ -304,89 +298,36 @@ impl Metadata {
         for at in there..depth {
             let is_upload = bucket.is_in_uploads || uploads_at.is_some_and(|uploads_at| uploads_at <= at);
             let mode = if is_upload { UPLOAD_MODE } else { DIRECTORY_MODE };
-            let id = self.new_inode(Inode::directory(mode, now));
+            let id = self.namespace.new_inode(Inode::directory(mode, now));
             self.link_new_inode(id, parent, place.names[at], mode, now);
             parent = id;
         }
         parent
     }
 
-    /// Creates an empty file without a name. By default it gets the policy of this directory.
-    fn new_file(&mut self, directory: FileId, policy: Option<u32>, now: i64) -> FileId {
-        let policy = policy.unwrap_or_else(|| self.file_policies.intern(self.tree.policy_of(directory)));
-        self.new_inode(Inode::file(FILE_MODE, now, policy))
-    }
-
     /// Gives an inode its first name, and the owner, group and access control lists of the directory.
     fn link_new_inode(&mut self, id: FileId, parent: FileId, name: &[u8], mode: u16, now: i64) {
-        let mut inode = self.tree.inodes()[&id].clone();
-        let above = &self.tree.inodes()[&parent];
+        let mut inode = self.namespace.tree().inodes()[&id].clone();
+        let above = &self.namespace.tree().inodes()[&parent];
         inode.mtime_ns = now;
         inode.set_mode(mode);
         let inode = inode.with_owner(Owner { uid: above.uid, gid: above.gid }, above);
-        self.tree.put_inode(id, inode);
-        self.change_keeping_origin(parent, |state| state.tree.link(parent, name.to_vec(), id, now));
-        self.inherit_acl(parent, id);
-        self.tree.change(id, |inode| inode.set_origin(Origin::Put));
+        self.namespace.tree_mut().put_inode(id, inode);
+        self.change_keeping_origin(parent, |ops| {
+            ops.namespace.tree_mut().link(parent, name.to_vec(), id, now)
+        });
+        self.namespace.inherit_acl(self.step, parent, id);
+        self.namespace.tree_mut().change(id, |inode| inode.set_origin(Origin::Put));
     }
 
     fn move_key(&mut self, from: &KeyPath, parent: FileId, name: &[u8], now: i64) {
         let (old_parent, old_name) = from.entry();
-        let moving =
-            self.change_keeping_origin(old_parent, |state| state.tree.take_name(old_parent, old_name, now));
-        self.change_keeping_origin(parent, |state| {
-            state.tree.put_name(state.rules, moving, parent, name.to_vec(), now)
+        let moving = self.change_keeping_origin(old_parent, |ops| {
+            ops.namespace.tree_mut().take_name(old_parent, old_name, now)
+        });
+        self.change_keeping_origin(parent, |ops| {
+            ops.namespace.tree_mut().put_name(ops.step.rules, moving, parent, name.to_vec(), now)
         });
         self.prune_empty_dirs(from, from.names.len() - 1, now);
-    }
-
-    /// Validates the attributes of a put, and sorts them. `of` is the inode that gets them, if it exists.
-    fn validated_attributes(&self, of: Option<FileId>, attributes: &Attributes) -> Answer<Attributes> {
-        for (name, value) in attributes {
-            let is_name =
-                name.starts_with(ATTRIBUTE_PREFIX) && name.len() <= NAME_BYTES_MAX && !name.contains(&0);
-            require_at(is_name, Code::BadName, name)?;
-            require_at(value.len() <= XATTR_VALUE_BYTES_MAX, Code::AttributesTooBig, name)?;
-        }
-        let known = of.and_then(|id| self.tree.extras().get(&id)).into_iter().flat_map(|extra| &extra.xattrs);
-        let others = known.filter(|(name, _)| !name.starts_with(ATTRIBUTE_PREFIX));
-        let bytes: usize = others.chain(attributes).map(|(name, value)| name.len() + value.len()).sum();
-        require(bytes <= XATTR_BYTES_MAX, Code::AttributesTooBig, format_args!("{bytes} bytes"))?;
-        Ok(BTreeMap::from_iter(attributes.iter().cloned()).into_iter().collect())
-    }
-
-    /// Replaces an object's content tag and its `user.s3.*` attributes.
-    pub(super) fn set_object_metadata(
-        &mut self,
-        id: FileId,
-        attributes: Attributes,
-        tag: Option<ContentTag>,
-    ) {
-        self.tree.set_tag(id, tag);
-        if attributes.is_empty() && !self.tree.has_xattrs(id) {
-            return;
-        }
-        self.tree.change_extra(id, |extra| {
-            extra.xattrs.retain(|(name, _)| !name.starts_with(ATTRIBUTE_PREFIX));
-            extra.xattrs.extend(attributes);
-            extra.xattrs.sort();
-            extra.xattrs.shrink_to_fit();
-        });
-    }
-
-    /// Replaces the tag and attributes of an existing object, and advances its version even if the clock
-    /// stands still.
-    fn update_object_metadata(
-        &mut self,
-        id: FileId,
-        attributes: Attributes,
-        tag: Option<ContentTag>,
-        now: i64,
-    ) {
-        self.tree.touch(id, now, now.max(self.tree.inodes()[&id].ctime_ns.saturating_add(1)));
-        if self.tree.is_directory(id) {
-            self.tree.change(id, |inode| inode.set_origin(Origin::DirectoryKey));
-        }
-        self.set_object_metadata(id, attributes, tag);
     }
 }

@@ -8,8 +8,8 @@
 //! If these replicas are lost, the only evidence is on the strips' own stores: the switch to replicas has
 //! marked the strips as removed.
 
-use crate::chunks::table::Coding;
-use crate::{Chunk, CodingJob, Metadata};
+use crate::state::storage::chunks::table::Coding;
+use crate::{Chunk, CodingJob, Step, Storage};
 use common::wire::chunk_master::ReplicaRemoval;
 use common::wire::strips::ReportedStrip;
 use common::{ChunkHandle, Epoch, ErasureCode, StoreId};
@@ -80,12 +80,12 @@ impl SurveyedStrips {
     /// Whether a strip with this label was removed after the last epoch in which the chunk is known to have
     /// been coded. If so, the chunk was converted to replicas, or the strip moved to a store that is now
     /// lost.
-    pub fn were_replaced(&self, label: Epoch, state: &Metadata, handle: ChunkHandle) -> bool {
+    pub fn were_replaced(&self, label: Epoch, storage: &Storage, handle: ChunkHandle) -> bool {
         let of_label = || self.strips.iter().filter(|(_, strip)| strip.label == label);
         // A job that builds a strip ends with a switch to that strip, in the next epoch.
         let by_jobs = of_label().map(|(_, strip)| strip.built.next());
-        let coding = state.chunks.coding(handle).filter(|coding| coding.label_epoch == label);
-        let coded_until = by_jobs.chain(coding.map(|_| state.chunks[&handle].epoch)).max();
+        let coding = storage.chunks().coding(handle).filter(|coding| coding.label_epoch == label);
+        let coded_until = by_jobs.chain(coding.map(|_| storage.chunks()[&handle].epoch)).max();
         of_label()
             .any(|(store, strip)| self.removal_epochs.get(&(*store, strip.strip)).copied() > coded_until)
     }
@@ -96,17 +96,17 @@ impl SurveyedStrips {
         &self,
         label: Epoch,
         replicas: Option<Epoch>,
-        state: &Metadata,
+        storage: &Storage,
         handle: ChunkHandle,
     ) -> bool {
-        let chunk = &state.chunks[&handle];
-        if state.chunks.coding(handle).is_some_and(|coding| coding.label_epoch == label) {
+        let chunk = &storage.chunks()[&handle];
+        if storage.chunks().coding(handle).is_some_and(|coding| coding.label_epoch == label) {
             // The masters used these strips in `chunk.epoch`, so only data from that epoch on can supersede
             // them.
             return self.latest_label().is_some_and(|latest| latest == label || latest < chunk.epoch)
                 && replicas < Some(chunk.epoch);
         }
-        let is_named = match state.jobs.get(&handle) {
+        let is_named = match storage.jobs().get(&handle) {
             Some(CodingJob::Building { epoch, .. }) => *epoch == label,
             Some(CodingJob::Settling { label: before }) => *before == Some(label),
             None => false,
@@ -117,15 +117,15 @@ impl SurveyedStrips {
 
 impl ReadableStrips {
     /// Stores `chunk` as a coded chunk with these strips. `chunk.want` is its configured number of replicas.
-    pub fn adopt(self, state: &mut Metadata, handle: ChunkHandle, mut chunk: Chunk) {
+    pub fn adopt(self, storage: &mut Storage, step: Step, handle: ChunkHandle, mut chunk: Chunk) {
         let ReadableStrips { code, label, length, stores } = self;
-        chunk.epoch = Epoch::first(state.generation).next();
+        chunk.epoch = Epoch::first(step.generation).next();
         chunk.primary = *stores.iter().flatten().next().expect("enough strips are left");
         let stores = stores
             .into_iter()
-            .map(|store| store.unwrap_or_else(|| state.stores.placeholder_store(state.generation)));
+            .map(|store| store.unwrap_or_else(|| storage.stores_mut().placeholder_store(step.generation)));
         let stores = stores.collect();
         let coding = Coding { label_epoch: label, length, replicas: chunk.replication };
-        state.chunks.put_coded(handle, chunk, code, stores, coding);
+        storage.chunks_mut().put_coded(handle, chunk, code, stores, coding);
     }
 }

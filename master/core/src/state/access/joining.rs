@@ -1,10 +1,11 @@
 //! Admits new members: by a join token, or on behalf of an administrator.
 
 use super::{Access, ClientRecord, JoinToken, MemberRecord, check_name, refuse};
-use crate::{Answer, Metadata, require};
+use crate::state::Step;
+use crate::{Answer, require};
 use common::wire::access::{Applicant, CLIENTS_MAX, Rights, Role};
 use common::wire::client_master::MasterReply;
-use common::{ClientNumber, Code, Feature, Principal, PublicKey};
+use common::{ClientNumber, Code, Principal, PublicKey};
 
 /// How long a join token is valid, in nanoseconds of the log's time.
 const TOKEN_LIFETIME_NS: u64 = 3600 * 1_000_000_000;
@@ -13,7 +14,7 @@ const MASTERS_DEFAULT: u64 = 3;
 const TOKENS_MAX: usize = 1024;
 
 /// Checks that a member that retries its request asks for the role that it already has.
-fn check_role(known: Principal, role: &Role) -> Answer<()> {
+pub(crate) fn check_role(known: Principal, role: &Role) -> Answer<()> {
     match (known, role) {
         (Principal::Master(_), Role::Master { .. })
         | (Principal::Server(_), Role::Server { .. })
@@ -65,7 +66,7 @@ impl Access {
     }
 
     /// Refuses a name that no client can have, or that a client or an S3 key has already.
-    pub(super) fn may_name_client(&self, name: &str) -> Answer<()> {
+    pub(crate) fn may_name_client(&self, name: &str) -> Answer<()> {
         check_name(name)?;
         require(!name.is_empty() && !name.contains('/'), Code::BadName, format_args!("{name:?}"))?;
         let is_taken = self.clients().any(|(_, client)| client.name == name)
@@ -73,7 +74,7 @@ impl Access {
         require(!is_taken, Code::Exists, format_args!("client {name}"))
     }
 
-    pub(super) fn make_token(&mut self, hash: [u8; 32], masters: bool, now: u64) -> Answer<MasterReply> {
+    pub(crate) fn make_token(&mut self, hash: [u8; 32], masters: bool, now: u64) -> Answer<MasterReply> {
         let valid = self.tokens.iter().filter(|(_, token)| now < token.expires_ns);
         self.tokens = valid.map(|(hash, token)| (*hash, token.clone())).collect();
         if self.tokens.len() >= TOKENS_MAX && !self.tokens.contains_key(&hash) {
@@ -86,88 +87,44 @@ impl Access {
         self.tokens.get_or_insert(hash, token);
         Ok(MasterReply::Done)
     }
-}
 
-impl Metadata {
-    /// Assigns a number to a new member. A known key keeps its number.
-    pub(super) fn admit_member(
+    pub(crate) fn add_client(
         &mut self,
-        applicant: &Applicant,
-        token: Option<&[u8; 32]>,
-    ) -> Answer<Principal> {
-        let Applicant { key, role, name } = applicant;
-        let key = *key;
-        let name = name.clone();
-        if let Some(known) = self.access.member_with_key(&key) {
-            return check_role(known, role).map(|()| known);
-        }
-        if let Some(token) = token {
-            self.access.may_join(token, applicant, self.clock_ns)?;
-        }
-        check_name(&name)?;
-        match role {
-            Role::Master { id } => {
-                let is_used = |id: &u64| self.access.used_master_ids.contains_key(id);
-                let lowest = || (1..).find(|id| !is_used(id)).expect("there are more numbers than masters");
-                let id = id.unwrap_or_else(lowest);
-                if id == 0 || is_used(&id) {
-                    return refuse(Code::Exists, format!("master {id}: choose an id that no master had"));
-                }
-                self.access.put_master(id, MemberRecord { key, name });
-                Ok(Principal::Master(id))
-            }
-            Role::Server { stores } => {
-                let id = self.stores.next_server();
-                for store in stores {
-                    self.stores.may_hand_over(*store, None, id)?;
-                }
-                self.put_server(id, MemberRecord { key, name });
-                stores.iter().for_each(|store| self.stores.hand_over(*store, id));
-                Ok(Principal::Server(id))
-            }
-            Role::Client { rights, ms } => self.admit_client(key, name, *rights, *ms).map(Principal::Client),
-            Role::Gateway { .. } if !self.rules.has(Feature::Objects) => {
-                refuse(Code::UnknownVersion, "not all masters know gateways yet")
-            }
-            Role::Gateway { ms, .. } => {
-                let id = self.admit_client(key, name, role.rights().expect("a gateway is a client"), *ms)?;
-                self.access.gateways.insert(id, ());
-                Ok(Principal::Client(id))
-            }
-            Role::HistoryKeeper { .. } if !self.rules.has(Feature::HistoryKeepers) => {
-                refuse(Code::UnknownVersion, "not all masters know clients that keep history yet")
-            }
-            Role::HistoryKeeper { ms, .. } => {
-                let id = self.admit_client(key, name, role.rights().expect("it is a client"), *ms)?;
-                self.access.history_keepers.add(id);
-                Ok(Principal::Client(id))
-            }
-        }
-    }
-
-    fn admit_client(
-        &mut self,
+        step: Step,
         key: PublicKey,
         name: String,
         rights: Rights,
         ms: Option<u64>,
     ) -> Answer<ClientNumber> {
-        self.access.may_name_client(&name)?;
-        self.check_root_rights(&rights)?;
-        if let Some(store) = self.store_without_certificate().filter(|_| self.access.is_permissive()) {
-            // A client with a certificate could not connect to that chunkserver.
-            return refuse(Code::Busy, format!("the chunkserver of {store} has no certificate yet"));
-        }
-        if self.access.clients.len() >= CLIENTS_MAX {
+        if self.clients.len() >= CLIENTS_MAX {
             return refuse(Code::Busy, "the cluster has its most clients; remove some");
         }
-        let id = ClientNumber(self.access.next_client);
-        self.access.put_client(id, ClientRecord { key, name, rights, expires_ns: self.log_time_after(ms) });
+        let id = ClientNumber(self.next_client);
+        self.put_client(id, ClientRecord { key, name, rights, expires_ns: step.log_time_after(ms) });
         Ok(id)
     }
 
-    /// The log time `ms` milliseconds from now.
-    pub(super) fn log_time_after(&self, ms: Option<u64>) -> Option<u64> {
-        ms.map(|ms| self.clock_ns.saturating_add(ms.saturating_mul(1_000_000)))
+    pub(crate) fn admit_master(
+        &mut self,
+        id: Option<u64>,
+        key: PublicKey,
+        name: String,
+    ) -> Answer<Principal> {
+        let is_used = |id: &u64| self.used_master_ids.contains_key(id);
+        let lowest = || (1..).find(|id| !is_used(id)).expect("there are more numbers than masters");
+        let id = id.unwrap_or_else(lowest);
+        if id == 0 || is_used(&id) {
+            return refuse(Code::Exists, format!("master {id}: choose an id that no master had"));
+        }
+        self.put_master(id, MemberRecord { key, name });
+        Ok(Principal::Master(id))
+    }
+
+    pub(crate) fn mark_as_gateway(&mut self, id: ClientNumber) {
+        self.gateways.insert(id, ());
+    }
+
+    pub(crate) fn mark_as_history_keeper(&mut self, id: ClientNumber) {
+        self.history_keepers.add(id);
     }
 }

@@ -30,7 +30,7 @@ impl Access {
     }
 
     /// Whether a member has this key. During a rotation, masters have two.
-    pub(super) fn has_key(&self, who: Principal, key: &PublicKey) -> bool {
+    pub(crate) fn has_key(&self, who: Principal, key: &PublicKey) -> bool {
         let earlier = match who {
             Principal::Master(id) => self.old_master_keys.get(&id),
             Principal::Server(_) | Principal::Client(_) => None,
@@ -46,7 +46,7 @@ impl Access {
         }
     }
 
-    pub(super) fn mark_renewed(
+    pub(crate) fn mark_renewed(
         &mut self,
         rules: Rules,
         authority: &PublicKey,
@@ -64,7 +64,7 @@ impl Access {
         Ok(MasterReply::Done)
     }
 
-    pub(super) fn replace_key(&mut self, rules: Rules, master: u64, key: PublicKey) -> Answer<MasterReply> {
+    pub(crate) fn replace_key(&mut self, rules: Rules, master: u64, key: PublicKey) -> Answer<MasterReply> {
         require_rules(rules, Feature::LimitedClients, "it")?;
         let who = Principal::Master(master);
         let Some(record) = self.masters.get(&master).cloned() else {
@@ -89,7 +89,7 @@ impl Access {
         Ok(MasterReply::Done)
     }
 
-    pub(super) fn finish_rotation(&mut self, rules: Rules) {
+    pub(crate) fn finish_rotation(&mut self, rules: Rules) {
         // With its old key, a master could get a new certificate.
         let masters = self.masters().map(|(id, _)| Principal::Master(id));
         for who in masters.filter(|who| self.needs_renewal(*who)).collect::<Vec<_>>() {

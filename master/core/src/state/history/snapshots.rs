@@ -1,11 +1,12 @@
 //! The snapshots, the chunks that only they need, and the forks that replace chunks in them.
 
-use crate::chunks::removals::keys_of_chunk;
-use crate::chunks::table::Chunks;
+use super::History;
 use crate::small_map::SmallMap;
+use crate::state::storage::chunks::removals::keys_of_chunk;
+use crate::state::storage::chunks::table::Chunks;
 use crate::tree::inode::{Body, FileBody};
 use crate::tree::{Tree, require_at};
-use crate::{Answer, Metadata, Removals, require};
+use crate::{Answer, Namespace, Removals, Storage, require};
 use bincode::{Decode, Encode};
 use common::limits::SNAPSHOTS_MAX;
 use common::{ChunkHandle, Code, Epoch, FileId, StoreId};
@@ -291,7 +292,7 @@ impl Snapshots {
     }
 }
 
-impl Metadata {
+impl History {
     /// The chunk with the contents that `handle` had when a snapshot was taken. For number 0, the chunk
     /// itself.
     pub fn chunk_as_of(&self, number: u64, handle: ChunkHandle) -> ChunkHandle {
@@ -308,7 +309,7 @@ impl Metadata {
     }
 
     /// Panics if snapshots, clones and chunks contradict each other.
-    pub(crate) fn check_snapshots(&self) {
+    pub(crate) fn check_snapshots(&self, namespace: &Namespace, storage: &Storage) {
         let Snapshots {
             tables:
                 SnapshotTables {
@@ -325,21 +326,25 @@ impl Metadata {
         }
         assert_eq!(forks.len(), origins.len());
         assert!(self.retention.marks().keys().all(|number| self.snapshots.contains_key(number)));
-        assert!(self.retention.plans().keys().all(|directory| self.tree.inodes().contains_key(directory)));
+        assert!(
+            self.retention.plans().keys().all(|directory| namespace.tree().inodes().contains_key(directory))
+        );
         for (_, handle) in kept.keys() {
-            let chunk = self.chunks.get(handle).expect("what is kept exists");
-            let live =
-                self.tree.file(chunk.file).is_some_and(|f| f.parts().iter().any(|p| p.handle == *handle));
+            let chunk = storage.chunks().get(handle).expect("what is kept exists");
+            let live = namespace
+                .tree()
+                .file(chunk.file)
+                .is_some_and(|f| f.parts().iter().any(|p| p.handle == *handle));
             assert!(!live, "{handle} is kept for snapshots, and live");
         }
         for (number, snapshot) in self.snapshots.iter() {
             let root = snapshot.head.root;
-            assert!(self.tree.path_of(root).is_some(), "the directory of a snapshot is gone");
+            assert!(namespace.tree().path_of(root).is_some(), "the directory of a snapshot is gone");
             for (id, inode) in snapshot.tree.inodes().iter().filter(|(id, _)| snapshot.holds_file(*id)) {
                 let Body::File(file) = &inode.body else { continue };
                 for part in file.parts().iter().filter(|p| p.handle != ChunkHandle::HOLE) {
                     let handle = self.chunk_as_of(*number, part.handle);
-                    let chunk = self.chunks.get(&handle);
+                    let chunk = storage.chunks().get(&handle);
                     let chunk =
                         chunk.unwrap_or_else(|| panic!("snapshot {number} has lost {handle} of {id}"));
                     // Otherwise `latest_needing` would not find the snapshot.
@@ -354,12 +359,17 @@ impl Metadata {
             );
         }
         for to in self.clones.keys() {
-            assert!(self.chunks.get(to).is_none(), "{to} is both a chunk and an unfinished clone");
+            assert!(storage.chunks().get(to).is_none(), "{to} is both a chunk and an unfinished clone");
         }
         let named: BTreeSet<_> =
             forking.values().map(|fork| &fork.fork_handle).chain(self.clones.keys()).collect();
         for (to, _) in forking_at.keys() {
             assert!(named.contains(to), "stores may create {to}, which no snapshot or clone needs");
         }
+    }
+
+    /// The number of the last snapshot that was ever taken.
+    pub fn last_snapshot(&self) -> u64 {
+        self.snapshots.tables().next_snapshot - 1
     }
 }

@@ -1,13 +1,14 @@
 //! The latest answers to each client, so that a change takes effect once, however often it is requested.
 
-use crate::{ClientScope, LogCommand, Metadata, Requester};
+use super::Journal;
+use crate::state::Step;
 use bincode::{Decode, Encode};
-use common::fence::WriterIds;
 use common::limits::CLIENT_ANSWERS_MAX;
 use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::delegation::DelegationReply;
 use common::{ClientId, Code, Feature, RequestId};
 use imbl::OrdMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// Value of `ClientAnswers::lowest_seq` for a client that abandoned its requests before the masters saw any
@@ -68,96 +69,81 @@ impl AnswerCache {
     }
 }
 
-impl Metadata {
-    /// Carries out a change, or repeats the answer if that was done before. `by` is the client if it is
-    /// limited to a directory.
-    pub(crate) fn mutate_once(
-        &mut self,
-        entry: &LogCommand,
-        request: RequestId,
-        lowest: u64,
-        mutation: &Mutation,
-        by: Option<&ClientScope>,
-    ) -> MasterReply {
-        let whole = mutation;
-        let mutation = mutation.unconditional();
-        let mut client = match self.clients.0.get(&request.client) {
-            Some(client) if client.lowest_seq == FENCED_SEQ && self.rules.has(Feature::Objects) => {
-                return MasterReply::refused(Code::Forgotten, request);
-            }
-            Some(client) => client.clone(),
-            None if lowest == 1 => ClientAnswers { lowest_seq: 1, answers: vec![], last_request_ns: 0 },
-            // Earlier versions use the same code as for lock delegations that have ended.
-            None if !self.rules.has(Feature::ForgottenClients) => {
-                return MasterReply::refused(Code::ClientEnded, request);
-            }
-            None => {
-                // Fence the id, or a delayed duplicate of the client's first change would pass as a request
-                // of a new client.
-                let is_fence = matches!(mutation, Mutation::DeleteObjects(all) if all.deletions.is_empty());
-                if is_fence && self.rules.has(Feature::Objects) {
-                    let fenced = ClientAnswers {
-                        lowest_seq: FENCED_SEQ,
-                        answers: vec![],
-                        last_request_ns: self.clock_ns,
-                    };
-                    self.clients.0.insert(request.client, fenced);
-                }
-                return MasterReply::refused(Code::Forgotten, request);
-            }
-        };
-        if request.seq < client.lowest_seq {
-            return MasterReply::refused(Code::OutsideWindow, request);
-        }
-        if let Ok(at) = client.answers.binary_search_by_key(&request.seq, |(seq, _)| *seq) {
-            return (*client.answers[at].1).clone();
-        }
-        client.lowest_seq = client.lowest_seq.max(lowest.min(request.seq));
-        if request.seq - client.lowest_seq >= CLIENT_ANSWERS_MAX {
-            return MasterReply::refused(Code::OutsideWindow, request);
-        }
-        if let Some(conflict) = self.mutation_conflict(Requester::Client(request.client), mutation) {
-            // This refusal is not remembered, so that a retry can succeed once the delegation is returned.
-            return MasterReply::refused(Code::Delegated, conflict.directory);
-        }
-        if *mutation == Mutation::EndClient {
-            self.clients.0.remove(&request.client);
-            return MasterReply::Done;
-        }
-        if WriterIds::of(request.client).is_revocable()
-            && self.locks.fences().covering(request.client).is_some()
-        {
-            return MasterReply::refused(Code::ClientEnded, request);
-        }
-        let reply = match (self.check_condition(entry, by, whole), by) {
-            // This refusal is remembered, so no duplicate of the request is applied, whatever clock the next
-            // leader has.
-            (Err(refusal), _) => MasterReply::refused(refusal.code, refusal.about),
-            (Ok(()), Some(by)) => self.mutate_within(entry, mutation, by),
-            (Ok(()), None) => self.mutate(entry, mutation, None),
-        };
-        let floor = client.lowest_seq;
-        client.answers.retain(|(seq, _)| *seq >= floor);
-        let at = client.answers.partition_point(|(seq, _)| *seq < request.seq);
-        client.answers.insert(at, (request.seq, Arc::new(reply.clone())));
-        client.last_request_ns = self.clock_ns;
-        self.clients.0.insert(request.client, client);
-        reply
-    }
-
+impl Journal {
     /// Whether this request was carried out, and its answer is remembered.
     pub fn is_answered(&self, request: RequestId) -> bool {
         let client = self.clients.0.get(&request.client);
         client.is_some_and(|c| c.answers.binary_search_by_key(&request.seq, |(seq, _)| *seq).is_ok())
     }
 
-    /// Whether a client is remembered under this id: for its changes, its locks or its delegations.
-    pub fn remembers_client(&self, id: ClientId) -> bool {
-        self.clients.0.contains_key(&id) || self.locks.is_holder(id) || self.is_delegation_holder(id)
-    }
-
     /// The number of clients whose answers are remembered.
     pub fn client_count(&self) -> u64 {
         self.clients.0.len() as u64
+    }
+
+    /// Breaks with the reply if the request was answered before or cannot be accepted. Otherwise continues
+    /// with the record of its client, for `remember_answer`.
+    pub(crate) fn admit_request(
+        &mut self,
+        step: Step,
+        request: RequestId,
+        lowest: u64,
+        mutation: &Mutation,
+    ) -> ControlFlow<MasterReply, ClientAnswers> {
+        let mut client = match self.clients.0.get(&request.client) {
+            Some(client) if client.lowest_seq == FENCED_SEQ && step.has(Feature::Objects) => {
+                return ControlFlow::Break(MasterReply::refused(Code::Forgotten, request));
+            }
+            Some(client) => client.clone(),
+            None if lowest == 1 => ClientAnswers { lowest_seq: 1, answers: vec![], last_request_ns: 0 },
+            // Earlier versions use the same code as for lock delegations that have ended.
+            None if !step.has(Feature::ForgottenClients) => {
+                return ControlFlow::Break(MasterReply::refused(Code::ClientEnded, request));
+            }
+            None => {
+                // Fence the id, or a delayed duplicate of the client's first change would pass as a request
+                // of a new client.
+                let is_fence = matches!(mutation, Mutation::DeleteObjects(all) if all.deletions.is_empty());
+                if is_fence && step.has(Feature::Objects) {
+                    let fenced = ClientAnswers {
+                        lowest_seq: FENCED_SEQ,
+                        answers: vec![],
+                        last_request_ns: step.clock_ns,
+                    };
+                    self.clients.0.insert(request.client, fenced);
+                }
+                return ControlFlow::Break(MasterReply::refused(Code::Forgotten, request));
+            }
+        };
+        if request.seq < client.lowest_seq {
+            return ControlFlow::Break(MasterReply::refused(Code::OutsideWindow, request));
+        }
+        if let Ok(at) = client.answers.binary_search_by_key(&request.seq, |(seq, _)| *seq) {
+            return ControlFlow::Break((*client.answers[at].1).clone());
+        }
+        client.lowest_seq = client.lowest_seq.max(lowest.min(request.seq));
+        if request.seq - client.lowest_seq >= CLIENT_ANSWERS_MAX {
+            return ControlFlow::Break(MasterReply::refused(Code::OutsideWindow, request));
+        }
+        ControlFlow::Continue(client)
+    }
+
+    pub(crate) fn remember_answer(
+        &mut self,
+        step: Step,
+        request: RequestId,
+        mut client: ClientAnswers,
+        reply: &MasterReply,
+    ) {
+        let floor = client.lowest_seq;
+        client.answers.retain(|(seq, _)| *seq >= floor);
+        let at = client.answers.partition_point(|(seq, _)| *seq < request.seq);
+        client.answers.insert(at, (request.seq, Arc::new(reply.clone())));
+        client.last_request_ns = step.clock_ns;
+        self.clients.0.insert(request.client, client);
+    }
+
+    pub(crate) fn forget_client(&mut self, client: ClientId) {
+        self.clients.0.remove(&client);
     }
 }

@@ -3,21 +3,13 @@
 //!
 //! The leader composes the text of each event, so a better wording needs no new state machine version.
 
-mod deeds;
-mod load;
-
-pub use deeds::AuditedAction;
-pub use load::LoadHistory;
-
 use crate::small_map::SmallMap;
-use crate::{ClientScope, Metadata, ROOT, page};
+use crate::{ClientScope, ROOT, page};
 use bincode::{Decode, Encode};
+use common::FileId;
 use common::problem::ProblemCode;
 use common::wire::health::Severity;
-use common::wire::health::events::{
-    EVENTS_MAX, Event, EventKind, EventNote, EventPage, EventQuery, RESTORED_EVENT,
-};
-use common::{Feature, FileId};
+use common::wire::health::events::{EVENTS_MAX, Event, EventKind, EventNote, EventPage, EventQuery};
 use std::ops::Bound;
 
 /// When the event log is full, a source with more than this many events loses its oldest one. Without such a
@@ -208,40 +200,5 @@ impl Events {
 
     pub(crate) fn restore_problems(&mut self, list: Vec<(ProblemKey, OpenProblem)>) {
         self.open.extend(list);
-    }
-}
-
-/// The directories of limited clients that contain a path.
-pub(crate) fn client_roots_above(state: &Metadata, path: Option<&[u8]>) -> Vec<FileId> {
-    let found = path.and_then(|path| state.tree.resolve(path).ok());
-    found
-        .into_iter()
-        .flat_map(|id| state.tree.upwards(id))
-        .filter(|id| state.access.is_client_root(*id))
-        .collect()
-}
-
-impl Metadata {
-    pub fn events(&self) -> &Events {
-        &self.events
-    }
-
-    /// Records that this state was restored from a file or a directory, which happens outside the log.
-    pub fn record_restore(&mut self, from: &str, wall_ns: i64) {
-        if self.has(Feature::Events) {
-            let text = format!(
-                "the masters were restored from {from}; what that did not contain is missing here, too"
-            );
-            self.events.add(
-                &EventNote::new(EventKind::Cluster, RESTORED_EVENT, "", &text),
-                vec![],
-                wall_ns,
-                self.clock_ns,
-            );
-        }
-    }
-
-    pub fn load_history(&self) -> &LoadHistory {
-        &self.load_history
     }
 }

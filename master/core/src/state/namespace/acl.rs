@@ -2,8 +2,10 @@
 //! check them. The masters keep a list and the permission bits in agreement, and let new inodes inherit
 //! lists.
 
+use super::Namespace;
+use crate::Answer;
+use crate::state::Step;
 use crate::tree::inode::RareAttrs;
-use crate::{Answer, Metadata};
 use common::acl::Acl;
 use common::wire::client_master::ACL_XATTRS;
 use common::{Code, Feature, FileId, Refusal};
@@ -12,17 +14,24 @@ use common::{Code, Feature, FileId, Refusal};
 const ACCESS_XATTR: &[u8] = ACL_XATTRS[0];
 /// The extended attribute with a directory's default ACL, which new inodes inherit.
 const DEFAULT_XATTR: &[u8] = ACL_XATTRS[1];
+
 /// Bits for the ACLs that an inode has, as encoded in `Attr::device`.
 pub(crate) fn presence_bits(extra: Option<&RareAttrs>) -> u32 {
     let has = |name: &[u8]| extra.is_some_and(|extra| extra.xattrs.iter().any(|(known, _)| known == name));
     (0..).zip(ACL_XATTRS).map(|(bit, name)| u32::from(has(name)) << bit).sum()
 }
 
-impl Metadata {
+impl Namespace {
     /// Validates an extended attribute that is an ACL, and updates the permission bits from an access ACL.
     /// Returns whether the attribute needs to be stored.
-    pub(crate) fn apply_acl_xattr(&mut self, id: FileId, name: &[u8], value: &[u8]) -> Answer<bool> {
-        if !self.rules.has(Feature::Acls) || !ACL_XATTRS.contains(&name) {
+    pub(super) fn apply_acl_xattr(
+        &mut self,
+        step: Step,
+        id: FileId,
+        name: &[u8],
+        value: &[u8],
+    ) -> Answer<bool> {
+        if !step.has(Feature::Acls) || !ACL_XATTRS.contains(&name) {
             return Ok(true);
         }
         let acl = Acl::parse(value)
@@ -36,8 +45,8 @@ impl Metadata {
     }
 
     /// Updates an inode's ACL after its permission bits have changed.
-    pub(crate) fn sync_acl_with_mode(&mut self, id: FileId) {
-        if self.rules.has(Feature::Acls)
+    pub(super) fn sync_acl_with_mode(&mut self, step: Step, id: FileId) {
+        if step.has(Feature::Acls)
             && let Some(mut acl) = self.acl(id, ACCESS_XATTR)
         {
             acl.set_mode(self.tree.inodes()[&id].mode());
@@ -46,8 +55,8 @@ impl Metadata {
     }
 
     /// Applies the directory's default ACL to a new inode. That can only clear permission bits.
-    pub(crate) fn inherit_acl(&mut self, parent: FileId, id: FileId) {
-        if !self.rules.has(Feature::Acls) {
+    pub(crate) fn inherit_acl(&mut self, step: Step, parent: FileId, id: FileId) {
+        if !step.has(Feature::Acls) {
             return;
         }
         let Some(default) = self.acl(parent, DEFAULT_XATTR) else { return };

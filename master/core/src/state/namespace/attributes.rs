@@ -1,13 +1,15 @@
 //! Changes of attributes: times, extended attributes and policies.
 
-use crate::namespace::quota::admission::QuotaDemand;
+use super::Namespace;
+use super::quota::admission::QuotaDemand;
+use crate::state::Step;
 use crate::tree::inode::Origin;
 use crate::tree::{refuse, require_at};
-use crate::{Answer, Metadata};
+use crate::{Answer, Sharing};
 use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX};
 use common::wire::client_master::differences::InodeAttributes;
-use common::wire::client_master::{MasterReply, Policy, SetTime};
-use common::{Code, Feature, FileId, Refusal};
+use common::wire::client_master::{MasterReply, SetTime};
+use common::{Code, FileId};
 use std::collections::BTreeMap;
 
 /// New attributes for an inode. `None` keeps the current value.
@@ -24,8 +26,8 @@ fn require_xattr_name(name: &[u8]) -> Answer<()> {
     require_at(!name.is_empty() && name.len() <= NAME_BYTES_MAX && !name.contains(&0), Code::BadName, name)
 }
 
-impl Metadata {
-    pub(crate) fn set_attr(&mut self, id: FileId, change: AttrChange, now: i64) {
+impl Namespace {
+    pub(crate) fn set_attr(&mut self, step: Step, id: FileId, change: AttrChange, now: i64) {
         let AttrChange { mode, uid, gid, atime, mtime } = change;
         self.tree.keep_data_time(id, now);
         self.tree.change(id, |inode| {
@@ -35,13 +37,14 @@ impl Metadata {
             inode.on_change(now);
         });
         if mode.is_some() {
-            self.sync_acl_with_mode(id);
+            self.sync_acl_with_mode(step, id);
         }
         self.tree.set_times(id, atime, mtime, now);
     }
 
     pub(crate) fn set_xattr(
         &mut self,
+        step: Step,
         path: &[u8],
         name: &[u8],
         value: Option<&[u8]>,
@@ -62,10 +65,14 @@ impl Metadata {
         let freed = at.map_or(0, |at| name.len() + known[at].1.len());
         let taken = value.map_or(0, |value| name.len() + value.len());
         require_at(taken <= freed || bytes - freed + taken <= XATTR_BYTES_MAX, Code::AttributesTooBig, name)?;
-        let [minus, plus] = [freed, taken].map(|bytes| self.attribute_cost(bytes as u64));
-        self.check_inode_quotas(id, QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) })?;
+        let [minus, plus] = [freed, taken].map(|bytes| self.attribute_cost(step, bytes as u64));
+        self.check_inode_quotas(
+            step,
+            id,
+            QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) },
+        )?;
         let value = match value {
-            Some(value) if !self.apply_acl_xattr(id, name, value)? => None,
+            Some(value) if !self.apply_acl_xattr(step, id, name, value)? => None,
             value => value,
         };
         self.tree.change_extra(id, |extra| extra.set_xattr(name, value));
@@ -77,6 +84,8 @@ impl Metadata {
     /// Gives an inode the attributes of its original.
     pub(crate) fn restore_attributes(
         &mut self,
+        step: Step,
+        sharing: &Sharing,
         path: &[u8],
         new: &InodeAttributes,
         adds_xattrs: bool,
@@ -84,7 +93,7 @@ impl Metadata {
     ) -> Answer<MasterReply> {
         let id = self.tree.resolve(path)?;
         // The end of the announced period would change the time, and drop the tag.
-        require_at(!self.is_overwriting(id), Code::Busy, path)?;
+        require_at(!sharing.is_overwriting(id), Code::Busy, path)?;
         require_at(
             new.tag.is_none() || !self.tree.inodes()[&id].has_open_chunk,
             Code::WrongChunkIndex,
@@ -98,8 +107,12 @@ impl Metadata {
         let taken: usize = xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
         require_at(taken <= XATTR_BYTES_MAX, Code::AttributesTooBig, path)?;
         let freed = old.map_or(0, |old| old.xattr_bytes());
-        let [minus, plus] = [freed, taken].map(|bytes| self.attribute_cost(bytes as u64));
-        self.check_inode_quotas(id, QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) })?;
+        let [minus, plus] = [freed, taken].map(|bytes| self.attribute_cost(step, bytes as u64));
+        self.check_inode_quotas(
+            step,
+            id,
+            QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) },
+        )?;
         self.tree.change_extra(id, |extra| extra.xattrs = xattrs.into_iter().collect());
         self.tree.set_times(id, SetTime::At(new.atime_ns), SetTime::At(new.mtime_ns), now);
         self.tree.set_tag(id, new.tag);
@@ -115,24 +128,5 @@ impl Metadata {
             });
         });
         Ok(MasterReply::Done)
-    }
-
-    pub(crate) fn set_policy(&mut self, path: &[u8], policy: &Policy) -> Answer<MasterReply> {
-        if let Some(why) = policy.invalid() {
-            return Err(Refusal::new(Code::BadArgument, why));
-        }
-        let id = self.tree.directory_at(path)?;
-        if let Some(label) = &policy.label
-            && self.rules.has(Feature::Labels)
-        {
-            self.stores.check_label(label)?;
-        }
-        let own = self.tree.policies().get(&id).filter(|_| self.rules.has(Feature::MergedPolicies)).cloned();
-        let policy = match own {
-            Some(own) if *policy != Policy::default() => policy.clone().or(&own),
-            _ => policy.clone(),
-        };
-        self.tree.set_policy(id, policy);
-        Ok(MasterReply::Policy(self.tree.policy_of(id)))
     }
 }

@@ -15,23 +15,21 @@
 //! Only the charges and the reports are stored. The sums follow from them and from the tree: `settle_ledger`
 //! books again whatever an entry of the log has touched.
 
-pub(crate) mod accounts;
 pub(crate) mod books;
-pub(crate) mod crowded;
-pub(crate) mod freed;
 pub(crate) mod reclaim;
 
-use crate::Metadata;
-use crate::namespace::quota::credit::Destination;
+use super::Namespace;
+use super::quota::credit::Destination;
+use crate::state::Step;
 use crate::tree::inode::NO_PARENT;
 use crate::tree::totals::Totals;
 use books::{Account, BookedUsage, CompactTotals, Ledger, PendingPut, QuotaCharge};
 use common::{Feature, FileId};
 use std::collections::BTreeSet;
 
-impl Metadata {
+impl Namespace {
     /// The directories whose quotas apply to an inode, or to what is in it, the nearest first.
-    pub(crate) fn quotas_above(&self, id: FileId) -> impl Iterator<Item = FileId> {
+    pub(super) fn quotas_above(&self, id: FileId) -> impl Iterator<Item = FileId> {
         self.tree.upwards(id).flat_map(|at| {
             let charged = self.ledger.charge(at).map_or(&[][..], |charge| &charge.quotas);
             Some(at).filter(|at| self.quotas.contains_key(at)).into_iter().chain(charged.iter().copied())
@@ -39,8 +37,8 @@ impl Metadata {
     }
 
     /// The quotas to which a new charge in this directory goes. Empty before `Feature::Ledger`.
-    pub(crate) fn quotas_to_charge(&self, directory: FileId) -> Box<[FileId]> {
-        if self.rules.has(Feature::Ledger) && !self.quotas.is_empty() {
+    pub(crate) fn quotas_to_charge(&self, step: Step, directory: FileId) -> Box<[FileId]> {
+        if step.has(Feature::Ledger) && !self.quotas.is_empty() {
             self.quotas_above(directory).collect()
         } else {
             Box::default()
@@ -48,14 +46,14 @@ impl Metadata {
     }
 
     /// Charges an inode that has no name to the quotas of this directory.
-    pub(crate) fn charge_to_quotas(&mut self, id: FileId, directory: FileId) {
-        let quotas = self.quotas_to_charge(directory);
+    pub(crate) fn charge_to_quotas(&mut self, step: Step, id: FileId, directory: FileId) {
+        let quotas = self.quotas_to_charge(step, directory);
         self.ledger.add(id, QuotaCharge { quotas, put: None });
     }
 
     /// Charges the file of a put, which will have at least `announced` bytes.
-    pub(crate) fn charge_put(&mut self, file: FileId, destination: Destination, announced: u64) {
-        let quotas = self.quotas_to_charge(destination.directory());
+    pub(crate) fn charge_put(&mut self, step: Step, file: FileId, destination: Destination, announced: u64) {
+        let quotas = self.quotas_to_charge(step, destination.directory());
         self.ledger.add(
             file,
             QuotaCharge {
@@ -66,10 +64,10 @@ impl Metadata {
     }
 
     /// Extends the life of a file without a name, because its writer has shown that it is alive.
-    pub(crate) fn on_writer_seen(&mut self, file: FileId) {
-        self.unnamed.renew(file, self.clock_ns);
+    pub(crate) fn on_writer_seen(&mut self, step: Step, file: FileId) {
+        self.unnamed.renew(file, step.clock_ns);
         if self.unnamed.is_put(file) {
-            self.ledger.report_open(file, file, self.clock_ns);
+            self.ledger.report_open(file, file, step.clock_ns);
         }
     }
 
@@ -81,7 +79,7 @@ impl Metadata {
     }
 
     /// Brings the sums up to date with what was changed since the last call.
-    pub(crate) fn settle_ledger(&mut self) {
+    pub(crate) fn settle_ledger(&mut self, step: Step) {
         let mut touched: BTreeSet<FileId> = self.ledger.take_dirty();
         let resized_tops = self.tree.take_resized_orphans();
         if self.ledger.is_empty() {
@@ -99,7 +97,7 @@ impl Metadata {
                 }
             }
             if self.tree.inodes().get(&top).is_some_and(|inode| inode.parent == NO_PARENT) {
-                self.ledger.set_booking(top, self.compute_booking(top))
+                self.ledger.set_booking(top, self.compute_booking(step, top))
             } else {
                 self.ledger.remove(top)
             }
@@ -108,8 +106,8 @@ impl Metadata {
     }
 
     /// Computes an unnamed inode's contribution to the sums of its quotas.
-    fn compute_booking(&self, top: FileId) -> BookedUsage {
-        let whole = self.quota_cost(top);
+    fn compute_booking(&self, step: Step, top: FileId) -> BookedUsage {
+        let whole = self.quota_cost(step, top);
         if self.unnamed.is_upload(top) {
             let put = self.ledger.charge(top).and_then(|charge| charge.put.as_ref());
             let bytes = whole.bytes.max(put.map_or(0, |put| put.announced_bytes).into());
@@ -118,8 +116,10 @@ impl Metadata {
             let account = if is_silent { Account::SilentPut } else { Account::ActivePut };
             return BookedUsage { account, other_files: rest, ..BookedUsage::default() };
         }
-        let open =
-            self.ledger.reports_in(top).fold(Totals::NOTHING, |sum, (file, _)| sum + self.quota_cost(file));
+        let open = self
+            .ledger
+            .reports_in(top)
+            .fold(Totals::NOTHING, |sum, (file, _)| sum + self.quota_cost(step, file));
         let entry = self.trash.last_trashed(top).and_then(|at| self.trash.quota_of((at, top)));
         BookedUsage {
             account: entry.map_or(Account::Deleted, Account::TrashOfQuota),
@@ -130,7 +130,7 @@ impl Metadata {
     }
 
     /// Panics if the sums differ from those that a master computes from a Raft snapshot.
-    pub(crate) fn check_ledger(&self) {
+    pub(crate) fn check_ledger(&self, step: Step) {
         let mut rebuilt = self.clone();
         rebuilt.ledger = Ledger::default();
         self.ledger.charges().for_each(|(id, charge)| rebuilt.ledger.add(id, charge.clone()));
@@ -138,7 +138,7 @@ impl Metadata {
             .open_reports()
             .iter()
             .for_each(|((top, file), at_ns)| rebuilt.ledger.report_open(*top, *file, *at_ns));
-        rebuilt.settle_ledger();
+        rebuilt.settle_ledger(step);
         assert_eq!(self.ledger, rebuilt.ledger, "the ledger is not settled");
     }
 }

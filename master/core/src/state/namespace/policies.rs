@@ -1,4 +1,4 @@
-//! Says which policy a file has, and which one it should have. This folder has no state of its own.
+//! Says which policy a file has, and which one it should have.
 //!
 //! | Question | Answer |
 //! |---|---|
@@ -6,11 +6,14 @@
 //! | What is asked of it? | `asked_of`: the settings of its home (`Tree::home`) |
 //! | What do new contents get? | `stamp_for_put`: the policy of the directory in their path |
 
-mod adoption;
-pub(crate) mod survey;
+pub(crate) mod erasure;
+mod inheritance;
+mod settings;
 
+use super::Namespace;
+use crate::state::Step;
 use crate::tree::Tree;
-use crate::{Answer, Metadata, ROOT, legacy};
+use crate::{Answer, ROOT};
 use common::wire::client_master::Policy;
 use common::wire::erasure::ErasurePolicy;
 use common::wire::space::ColdPolicy;
@@ -20,7 +23,7 @@ use common::{Feature, FileId};
 /// looked up only when it is needed.
 #[derive(Clone, Copy)]
 pub(crate) struct Asked<'a> {
-    state: &'a Metadata,
+    namespace: &'a Namespace,
     tree: &'a Tree,
     directory: FileId,
 }
@@ -32,12 +35,12 @@ impl<'a> Asked<'a> {
     }
 
     pub fn erasure(self) -> Option<ErasurePolicy> {
-        self.tree.upwards(self.directory).find_map(|at| self.state.erasure_policies.get(&at)).copied()
+        self.tree.upwards(self.directory).find_map(|at| self.namespace.erasure_policies.get(&at)).copied()
     }
 
     /// The cold policy as it was set, also one whose empty label switches it off.
     pub fn cold_setting(self) -> Option<&'a ColdPolicy> {
-        self.tree.upwards(self.directory).find_map(|at| self.state.cold_policies.get(&at))
+        self.tree.upwards(self.directory).find_map(|at| self.namespace.cold_policies.get(&at))
     }
 
     /// The cold policy in effect.
@@ -51,7 +54,7 @@ impl<'a> Asked<'a> {
     }
 }
 
-impl Metadata {
+impl Namespace {
     /// The policy by which the chunks of a file are placed. `tree` may be a snapshot's.
     pub(crate) fn stamp_of(&self, tree: &Tree, file: FileId) -> &Policy {
         &self.file_policies[&tree.inodes()[&file].policy]
@@ -62,12 +65,12 @@ impl Metadata {
     pub(crate) fn asked_of<'a>(&'a self, tree: &'a Tree, id: FileId) -> Option<Asked<'a>> {
         let directory =
             if tree.inodes().contains_key(&id) && tree.is_directory(id) { id } else { tree.home(id)? };
-        tree.is_live(directory).then_some(Asked { state: self, tree, directory })
+        tree.is_live(directory).then_some(Asked { namespace: self, tree, directory })
     }
 
     /// What a directory asks of its files, even if it is deleted: it can still get settings by its number.
     pub(crate) fn asked_by(&self, directory: FileId) -> Asked<'_> {
-        Asked { state: self, tree: &self.tree, directory }
+        Asked { namespace: self, tree: &self.tree, directory }
     }
 
     /// The policy that queries report for an inode: what is asked of it, or else what it has.
@@ -80,10 +83,10 @@ impl Metadata {
     }
 
     /// The stamp for new contents at a path, which need not exist.
-    pub(crate) fn stamp_for_put(&self, path: &[u8]) -> Answer<Policy> {
+    pub(crate) fn stamp_for_put(&self, step: Step, path: &[u8]) -> Answer<Policy> {
         let (above, last) = self.tree.existing_end(path)?;
-        if !self.rules.has(Feature::Homes) {
-            return Ok(legacy::stamp_for_put_v14(self, last));
+        if !step.has(Feature::Homes) {
+            return Ok(self.stamp_for_put_v14(step, last));
         }
         let policy = self.shown_policy(above.filter(|_| !self.tree.is_directory(last)).unwrap_or(last));
         if self.replication_floor(last).is_none() {
@@ -100,5 +103,12 @@ impl Metadata {
     pub(crate) fn replication_floor(&self, id: FileId) -> Option<u8> {
         self.tree.file(id).filter(|_| self.tree.link_count(id) > 1)?;
         self.stamp_of(&self.tree, id).replication
+    }
+
+    pub(crate) fn set_stamp(&mut self, file: FileId, stamp: Policy) {
+        let number = self.file_policies.intern(stamp);
+        if number != self.tree.inodes()[&file].policy {
+            self.tree.set_file_policy(file, number);
+        }
     }
 }

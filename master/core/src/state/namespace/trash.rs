@@ -1,23 +1,18 @@
-//! The trash, and the deletion of everything that has expired, in bounded steps.
+//! The trash: deleted names, which can be restored until they expire. `ops::expiry` then deletes their files.
 
-use crate::namespace::ledger::freed::trash_may_free_more;
-use crate::namespace::unnamed::UnnamedReason;
-use crate::tree::inode::{Body, NO_PARENT};
+use super::Namespace;
+use crate::state::Step;
+use crate::tree::inode::NO_PARENT;
 use crate::tree::totals::Totals;
 use crate::tree::{Tree, refuse, require_at};
-use crate::{Answer, ClientScope, ExpiryCutoffs, Metadata, ROOT, page};
+use crate::{Answer, ExpiryCutoffs};
 use bincode::{Decode, Encode};
 use common::limits::{LINKS_MAX, TRASH_MS};
-use common::wire::client_master::TrashEntry;
 use common::wire::path::Route;
-use common::{ChunkHandle, Code, Feature, FileId, Rules};
+use common::{Code, Feature, FileId, Rules};
 use imbl::{OrdMap, OrdSet};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
-
-/// Maximum number of separately deleted ancestors that are followed to reconstruct a path. `rm -r` on a mount
-/// deletes each directory on its own, so a deep tree has many.
-const DELETED_ANCESTORS_MAX: usize = 100;
 
 /// An entry of the trash: the log time of the deletion, and the inode.
 pub(crate) type TrashKey = (u64, FileId);
@@ -34,7 +29,7 @@ pub(crate) struct TrashRecord {
 impl TrashRecord {
     /// The absolute path before the deletion. A path that starts at an inode is completed with `path_of`, if
     /// possible.
-    fn original_path(&self, mut path_of: impl FnMut(FileId) -> Option<Vec<u8>>) -> Vec<u8> {
+    pub(crate) fn original_path(&self, mut path_of: impl FnMut(FileId) -> Option<Vec<u8>>) -> Vec<u8> {
         let route = Route::of(&self.path).ok();
         let above = route.as_ref().and_then(|route| path_of(route.from));
         match (above, route) {
@@ -59,7 +54,7 @@ pub(crate) struct Trash {
     by_quota: OrdSet<(FileId, TrashKey)>,
     /// The number of entries for each directory with a quota.
     counts_by_quota: OrdMap<FileId, u64>,
-    /// Trash from before this log time cannot be restored. `Metadata::trash_cutoff_ns` says when it is
+    /// Trash from before this log time cannot be restored. `Namespace::trash_cutoff_ns` says when it is
     /// deleted.
     emptied_ns: u64,
 }
@@ -162,7 +157,10 @@ impl Trash {
 
     /// The restorable entries, oldest first, after this entry. That excludes inodes that are marked for
     /// deletion (time 0), and trash from before the trash was last emptied.
-    fn restorable(&self, after: TrashKey) -> impl DoubleEndedIterator<Item = (&TrashKey, &TrashRecord)> {
+    pub(crate) fn restorable(
+        &self,
+        after: TrashKey,
+    ) -> impl DoubleEndedIterator<Item = (&TrashKey, &TrashRecord)> {
         let from = after.max((self.emptied_ns.max(1) - 1, FileId(u64::MAX)));
         let visible = self.entries.range((Bound::Excluded(from), Bound::Unbounded));
         visible.filter(|(_, t)| !t.path.is_empty())
@@ -186,7 +184,7 @@ impl Trash {
     }
 
     /// The oldest entry, if it has expired.
-    fn expired(&self, before: &ExpiryCutoffs, rules: Rules) -> Option<TrashKey> {
+    pub(crate) fn expired(&self, before: &ExpiryCutoffs, rules: Rules) -> Option<TrashKey> {
         let (key, _) = self.entries.get_min()?;
         let is_emptied_at_once = !rules.has(Feature::TrashGrace) && key.0 < self.emptied_ns;
         (key.0 == 0 || key.0 < before.trash_ns || is_emptied_at_once).then_some(*key)
@@ -216,40 +214,7 @@ impl Trash {
     }
 }
 
-impl Metadata {
-    /// Keeps the deleted files that a client reports as open for longer. The masters have no list of open
-    /// files, since each `open` and `close` would need a log entry.
-    pub(crate) fn keep_orphans(&mut self, files: &[FileId]) {
-        for file in self.orphans_among(files) {
-            if self.unnamed.contains(file) {
-                self.on_writer_seen(file)
-            } else {
-                self.unnamed.put(file, self.clock_ns, UnnamedReason::Trashed)
-            }
-            if !self.ledger.is_empty() && !self.unnamed.is_upload(file) {
-                self.ledger.report_open(self.tree.top_ancestor(file), file, self.clock_ns);
-            }
-        }
-    }
-
-    /// Selects the files that exist, but have no name or only names in deleted trees.
-    pub fn orphans_among(&self, files: &[FileId]) -> Vec<FileId> {
-        // Memoize: a request can repeat a file, and a file can have thousands of names in one deep directory.
-        let mut orphans = BTreeMap::new();
-        let mut live = BTreeMap::new();
-        let mut counts = |parent: FileId| {
-            !self.rules.has(Feature::TrashGrace)
-                || *live.entry(parent).or_insert_with(|| self.tree.is_live(parent))
-        };
-        let mut is_orphan =
-            |file| self.tree.file(file).is_some() && !self.tree.parents(file).into_iter().any(&mut counts);
-        files
-            .iter()
-            .copied()
-            .filter(|file| *orphans.entry(*file).or_insert_with(|| is_orphan(*file)))
-            .collect()
-    }
-
+impl Namespace {
     /// The value of `ExpiryCutoffs::trash_ns` at a time. Trash that was emptied stays until it is older than
     /// `claimed_ns` (`report_cutoff_ns`), since programs may have its files open.
     pub fn trash_cutoff_ns(&self, now_ns: u64, claimed_ns: u64) -> u64 {
@@ -262,37 +227,6 @@ impl Metadata {
         let (at, file) = key;
         self.tree.inodes().contains_key(&file)
             && (self.tree.link_count(file) > 0 || self.trash.last_trashed(file) > Some(at))
-    }
-
-    /// Deletes a file that has no name yet, at once.
-    pub(crate) fn delete_unnamed(&mut self, file: FileId, now: i64) {
-        self.unnamed.remove(file);
-        self.delete_trashed(0, file, now);
-    }
-
-    /// Deletes files that have no name in the live tree at once, with their entries in the trash and their
-    /// names in deleted directories.
-    /// Returns the paths of the trash entries that held them.
-    pub(crate) fn purge(&mut self, files: &BTreeSet<FileId>, now: i64) -> Vec<Vec<u8>> {
-        let tops: BTreeSet<FileId> =
-            files.iter().flat_map(|file| [*file, self.tree.top_ancestor(*file)]).collect();
-        let mut known = BTreeMap::new();
-        let entries = self.trash.restorable((0, FileId(0))).filter(|((_, top), _)| tops.contains(top));
-        let paths = entries.map(|(_, entry)| self.trashed_path(None, entry, &mut known)).collect();
-        let directories: BTreeSet<FileId> = files.iter().flat_map(|file| self.tree.parents(*file)).collect();
-        for directory in directories {
-            let entries = self.tree.entries(directory).filter(|(file, _)| files.contains(file));
-            for name in entries.map(|(_, name)| name.to_vec()).collect::<Vec<_>>() {
-                self.tree.unlink(directory, &name, now);
-            }
-        }
-        for &file in files {
-            while let Some(at) = self.trash.last_trashed(file) {
-                self.take_from_trash((at, file));
-            }
-            self.delete_unnamed(file, now);
-        }
-        paths
     }
 
     /// Marks an unnamed file for deletion at the next opportunity.
@@ -313,116 +247,27 @@ impl Metadata {
         }
     }
 
-    fn take_from_trash(&mut self, key: TrashKey) {
+    pub(crate) fn take_from_trash(&mut self, key: TrashKey) {
         self.trash.take(key);
         self.ledger.mark_dirty(key.1);
-    }
-
-    /// A page of the trash, oldest first. A limited client gets only what it may see.
-    pub(crate) fn trash_for(
-        &self,
-        by: Option<&ClientScope>,
-        after: TrashKey,
-        limit: usize,
-    ) -> Vec<TrashEntry> {
-        let visible = self.trash.restorable(after).filter(|(key, t)| self.may_see_trashed(by, **key, t));
-        // Entries that were in one directory differ only in their names, so its path is looked up once.
-        let mut known = BTreeMap::new();
-        let entry = |((log_ns, file), t): (&TrashKey, &TrashRecord)| TrashEntry {
-            file: *file,
-            path: self.trashed_path(by, t, &mut known),
-            deleted_ns: t.deleted_ns,
-            log_ns: *log_ns,
-        };
-        page(visible.map(entry), limit, |t| t.path.len())
-    }
-
-    /// Whether a client may see an inode; `by` is `None` if it may see the whole tree.
-    fn may_see(&self, by: Option<&ClientScope>, inode: FileId) -> bool {
-        by.is_none_or(|by| self.is_within(by.root, inode))
-    }
-
-    fn may_see_trashed(&self, by: Option<&ClientScope>, key: TrashKey, trashed: &TrashRecord) -> bool {
-        let directory = || Route::of(&trashed.path).map_or(ROOT, |route| route.from);
-        self.may_see(by, key.1) && (by.is_none() || !self.is_extra_link(key) || self.may_see(by, directory()))
-    }
-
-    /// The path that an entry of the trash had, as far as the client may see that. `known` remembers the
-    /// paths of directories: for this client, and for one without a limit.
-    fn trashed_path(
-        &self,
-        by: Option<&ClientScope>,
-        trashed: &TrashRecord,
-        known: &mut BTreeMap<(FileId, bool), Option<Vec<u8>>>,
-    ) -> Vec<u8> {
-        let mut path_for = |by: Option<&ClientScope>, from| {
-            let path = known.entry((from, by.is_some()));
-            path.or_insert_with(|| self.visible_path(by, from, DELETED_ANCESTORS_MAX)).clone()
-        };
-        // The path of an object begins at its bucket, of which the client may see only a part.
-        if let Some(limits) = by.filter(|_| self.rules.has(Feature::TrashPathsFromAbove))
-            && let Ok(route) = Route::of(&trashed.path)
-            && self.tree.ancestors(limits.root).any(|directory| directory == route.from)
-            && let Some(own) = path_for(by, limits.root)
-        {
-            let whole = trashed.original_path(|from| path_for(None, from));
-            if whole.strip_prefix(&own[..]).is_some_and(|rest| rest.starts_with(b"/")) {
-                return whole;
-            }
-        }
-        trashed.original_path(|from| path_for(by, from))
-    }
-
-    /// The current or former path of a directory, if the client may see it. Follows at most `deletions`
-    /// deleted ancestors.
-    fn visible_path(&self, by: Option<&ClientScope>, directory: FileId, deletions: usize) -> Option<Vec<u8>> {
-        if !self.may_see(by, directory) {
-            return None;
-        }
-        if !self.rules.has(Feature::TrashKeepsNames) {
-            return self.tree.path_of(directory);
-        }
-        match self.tree.path_from_top(directory)? {
-            (ROOT, path) if path.is_empty() => Some(b"/".to_vec()),
-            (ROOT, path) => Some(path),
-            (top, path) => {
-                let deletions = deletions.checked_sub(1)?;
-                let key = (self.trash.last_trashed(top)?, top);
-                let deleted = self.trash.entries.get(&key).filter(|t| !t.path.is_empty())?;
-                Some([deleted.original_path(|from| self.visible_path(by, from, deletions)), path].concat())
-            }
-        }
-    }
-
-    /// The newest entry of the trash that had this path, of those that the client may see.
-    pub(crate) fn newest_trashed(&self, by: Option<&ClientScope>, path: &[u8]) -> Answer<TrashKey> {
-        let route = Route::of(path)?;
-        let same = |t: &TrashRecord| {
-            let known = Route::of(&t.path);
-            // Compare the names first: they usually differ, and finding the path of a directory takes long.
-            known.is_ok_and(|known| known.names.last() == route.names.last())
-                && Route::of(&self.trashed_path(by, t, &mut BTreeMap::new()))
-                    .is_ok_and(|known| known == route)
-        };
-        let mut newest_first = self.trash.restorable((0, FileId(0))).rev();
-        let newest = newest_first.find(|(key, t)| same(t) && self.may_see_trashed(by, **key, t));
-        newest.map_or_else(|| refuse(Code::NotInTrash, path), |(key, _)| Ok(*key))
     }
 
     /// Restores the newest entry of the trash that had this path. `by` is the client if it is limited to a
     /// directory.
     pub(crate) fn undelete(
         &mut self,
-        by: Option<&ClientScope>,
+        step: Step,
+        key: TrashKey,
         path: &[u8],
         to: &[u8],
         now: i64,
     ) -> Answer<FileId> {
-        let key = self.newest_trashed(by, path)?;
-        let (parent, name) = self.parent_of(to, true, now)?;
+        let (parent, name) = self.parent_of(step, to, true, now)?;
         require_at(self.tree.child(parent, &name).is_none(), Code::Exists, to)?;
         match self.tree.link_count(key.1) {
-            0 => self.check_name_quotas(key.1, parent, Totals::NOTHING, self.quota_cost(key.1))?,
+            0 => {
+                self.check_name_quotas(step, key.1, parent, Totals::NOTHING, self.quota_cost(step, key.1))?
+            }
             LINKS_MAX.. => return refuse(Code::TooManyLinks, path),
             _ => {}
         }
@@ -432,96 +277,36 @@ impl Metadata {
         self.trash.take((0, key.1));
         self.forget_unnamed(key.1);
         self.tree.link(parent, name, key.1, now);
-        self.return_links_to(key.1);
+        self.return_links_to(step, key.1);
         Ok(key.1)
-    }
-
-    /// Deletes what is older than the given log times, at most `budget` inodes.
-    pub(crate) fn expire(&mut self, before: &ExpiryCutoffs, budget: u32, now: i64) {
-        self.clients.remove_idle_clients(before.clients_ns, budget);
-        self.sweep_snapshots(budget);
-        self.removals.drop_deletions_of_lost_stores(&self.stores, budget);
-        self.expire_clones(budget);
-        for _ in 0..budget {
-            let Some(file) = self.unnamed.expired(before) else { break };
-            if self.unnamed.remove(file) != Some(UnnamedReason::Trashed) {
-                self.discard_unnamed(file);
-            }
-        }
-        for _ in 0..budget {
-            let Some((at, file)) = self.trash.expired(before, self.rules) else { break };
-            self.delete_trashed(at, file, now);
-        }
-    }
-
-    /// Whether `expire` would find work, given these log times.
-    pub fn has_expired(&self, before: &ExpiryCutoffs) -> bool {
-        self.trash.expired(before, self.rules).is_some()
-            || self.snapshots.leftover_chunk().is_some()
-            || self.removals.deletions_on(self.stores.declared_lost()).next().is_some()
-            || self.expired_clone().is_some()
-            || self.unnamed.expired(before).is_some()
-            || self.clients.all().values().any(|c| c.last_request_ns < before.clients_ns)
-    }
-
-    /// Whether deleted files still take space that can become free: in the trash, which is emptied when
-    /// stores are crowded; as files that no client seems to have open; or on a store that has to delete them.
-    pub fn has_reclaimable_space(&self) -> bool {
-        self.has_reclaimable_space_after(0)
-    }
-
-    /// Like `has_reclaimable_space`, but ignores trash up to this log time
-    /// (`ReclaimFinding::exhausted_until_ns`).
-    pub fn has_reclaimable_space_after(&self, useless_until_ns: u64) -> bool {
-        let in_service = self.stores.keys().copied().filter(|id| self.stores.is_up(*id));
-        trash_may_free_more(&self.trash, useless_until_ns)
-            || self.unnamed.has_unrenewed_orphans(self.clock_ns)
-            || self.removals.deletions_on(in_service).next().is_some()
-    }
-
-    /// Deletes one inode of the trash. The entries of a directory are marked for deletion one by one first.
-    fn delete_trashed(&mut self, at: u64, file: FileId, now: i64) {
-        let Some(inode) = self.tree.inodes().get(&file).cloned() else {
-            return self.take_from_trash((at, file));
-        };
-        if self.rules.has(Feature::TrashKeepsNames) && self.is_extra_link((at, file)) {
-            return self.take_from_trash((at, file));
-        }
-        if self.unnamed.contains(file) {
-            // A client has the file open, so its deletion waits until it is closed.
-            self.take_from_trash((at, file));
-            return self.unnamed.put(file, self.clock_ns, UnnamedReason::Open);
-        }
-        if let Body::Directory { entries: 1.., .. } = inode.body {
-            let (child, name) =
-                self.tree.entries(file).next().expect("a directory that counts entries has one");
-            let name = name.to_vec();
-            // The entry may have another name elsewhere, and its change time must not go back. Earlier
-            // versions set it to the modification time of the directory.
-            let now = if !self.rules.has(Feature::LimitedClients) { inode.mtime_ns } else { now };
-            if !self.tree.unlink(file, &name, now).1 {
-                self.record_orphan_root(child, file);
-                self.charge_to_quotas(child, file);
-                self.trash.mark_for_deletion(child);
-            }
-            return;
-        }
-        if let Body::File(chunks) = &inode.body {
-            for part in chunks.parts().iter().filter(|p| p.handle != ChunkHandle::HOLE) {
-                self.release_chunk(part.handle);
-            }
-        }
-        self.take_from_trash((at, file));
-        self.tree.remove_inode(file);
-        self.quotas.remove(&file);
-        self.erasure_policies.remove(&file);
-        self.cold_policies.remove(&file);
-        self.retention.forget_directory(file);
-        self.lifecycles.remove(file);
-        self.forget_orphan_root(file);
     }
 
     pub fn trash_count(&self) -> u64 {
         self.trash.entries.len() as u64
+    }
+
+    /// Whether the current change puts what it deletes from this directory into the trash.
+    pub(super) fn keeps_deleted(&self, step: Step, directory: FileId) -> bool {
+        self.tree.has_trash(directory) || step.keeps_history
+    }
+
+    /// The path under which the trash keeps a name that is deleted by `path`, if it keeps it.
+    pub(crate) fn path_in_trash(
+        &self,
+        step: Step,
+        parent: FileId,
+        name: &[u8],
+        path: &[u8],
+    ) -> Option<Vec<u8>> {
+        if self.keeps_deleted(step, parent) {
+            return Some(path.to_vec());
+        }
+        // An empty directory is kept, too: the paths of the files that a mount has deleted there begin at it.
+        let id = self.tree.child(parent, name)?;
+        (step.has(Feature::TrashOfAnyPolicy) && self.tree.switches_trash_on(id)).then(|| {
+            // The path must not begin at a directory above, which would be deleted without a trace.
+            let whole = self.tree.path_of(id).filter(|whole| Route::of(whole).is_ok());
+            whole.unwrap_or_else(|| path.to_vec())
+        })
     }
 }

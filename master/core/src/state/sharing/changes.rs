@@ -1,7 +1,9 @@
 //! Recent changes by clients. When a program opens a file, its mount asks what other clients have changed, so
 //! that its kernel invalidates outdated cache entries.
 
-use crate::{ClientScope, Metadata};
+use super::Sharing;
+use crate::Namespace;
+use crate::state::Step;
 use common::limits::CHANGES_KEPT_MS;
 use common::wire::client_master::{CHANGED_FILES_MAX, ChangedFiles};
 use common::{ClientId, FileId};
@@ -49,38 +51,43 @@ impl RecentChanges {
     }
 }
 
-impl Metadata {
+impl Sharing {
     /// Records the inodes that a client has changed in this log entry. Inodes from `next` on are new, and in
     /// no cache.
-    pub(crate) fn remember_changes(&mut self, by: Option<ClientId>, next: u64) {
+    pub(crate) fn remember_changes(
+        &mut self,
+        step: Step,
+        namespace: &Namespace,
+        by: Option<ClientId>,
+        next: u64,
+    ) {
         if let Some(by) = by {
             for (file, is_name) in
-                self.tree.changed_inodes().iter().copied().filter(|(file, _)| file.0 < next)
+                namespace.tree().changed_inodes().iter().copied().filter(|(file, _)| file.0 < next)
             {
                 self.recent_changes.push(Change {
-                    at_ns: self.clock_ns,
+                    at_ns: step.clock_ns,
                     client: by,
                     file,
                     is_name_change: is_name,
                 });
             }
         }
-        self.tree.clear_changed();
     }
 
     /// Whether the last entry has changed any inode that had existed before.
-    pub(crate) fn last_entry_changed_inodes(&self) -> bool {
-        self.recent_changes.changes.back().is_some_and(|last| last.at_ns == self.clock_ns)
+    pub(crate) fn last_entry_changed_inodes(&self, step: Step) -> bool {
+        self.recent_changes.changes.back().is_some_and(|last| last.at_ns == step.clock_ns)
     }
 
     /// The inodes that clients have changed after a log time, without those that were new. `None` if there
     /// are too many, or not all of them are remembered.
-    pub(crate) fn inodes_changed_since(&self, since_ns: u64) -> Option<Vec<FileId>> {
+    pub(crate) fn inodes_changed_since(&self, step: Step, since_ns: u64) -> Option<Vec<FileId>> {
         let recent = &self.recent_changes;
         let later = recent.changes.iter().rev().take_while(|change| change.at_ns > since_ns);
         let files: BTreeSet<FileId> = later.map(|change| change.file).collect();
         // The log is shorter than it was if the masters were restored from a backup.
-        let is_known = (recent.complete_since_ns..=self.clock_ns).contains(&since_ns);
+        let is_known = (recent.complete_since_ns..=step.clock_ns).contains(&since_ns);
         let is_known = is_known && files.len() <= CHANGED_FILES_MAX;
         is_known.then(|| files.into_iter().collect())
     }
@@ -88,31 +95,30 @@ impl Metadata {
     /// The inodes that other clients have changed after a log time, but at most `CHANGES_KEPT_MS` ago.
     /// `files` is `None` if there are too many, or not all are remembered. A limited client does not get
     /// purged inodes, whose former location is unknown.
-    pub(crate) fn changes_for(
+    pub(crate) fn changes_by_others(
         &self,
-        by: Option<&ClientScope>,
+        step: Step,
+        is_visible: &dyn Fn(FileId) -> bool,
         client: ClientId,
         since_ns: u64,
     ) -> ChangedFiles {
         let recent = &self.recent_changes;
-        let since_ns = since_ns.max(self.clock_ns.saturating_sub(CHANGES_KEPT_MS * 1_000_000));
+        let since_ns = since_ns.max(step.clock_ns.saturating_sub(CHANGES_KEPT_MS * 1_000_000));
         let mut files = BTreeMap::new();
         let later = recent.changes.iter().rev().take_while(|change| change.at_ns > since_ns);
         for change in later.filter(|change| change.client != client) {
             *files.entry(change.file).or_default() |= change.is_name_change;
         }
-        if let Some(by) = by {
-            files.retain(|file, _| self.is_within(by.root, *file));
-        }
+        files.retain(|file, _| is_visible(*file));
         let is_known = since_ns >= recent.complete_since_ns && files.len() <= CHANGED_FILES_MAX;
-        ChangedFiles { until_ns: self.clock_ns, files: is_known.then(|| files.into_iter().collect()) }
+        ChangedFiles { until_ns: step.clock_ns, files: is_known.then(|| files.into_iter().collect()) }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Command, LogCommand};
+    use crate::{Command, LogCommand, Metadata};
     use common::RequestId;
     use common::wire::client_master::{ExpectedKind, Mutation, Owner, SetTime};
 
@@ -137,21 +143,21 @@ mod tests {
     fn clients_learn_which_known_inodes_others_have_changed() {
         let mut state = Metadata::new();
         apply(&mut state, 1, 1, 1, mkdir("/a"));
-        let first = state.changes_for(None, ClientId(2), 0);
+        let first = state.caches().changes_for(None, ClientId(2), 0);
         assert_eq!(first.files, Some(vec![(FileId::ROOT, false)]), "new inodes are in no cache");
         assert_eq!(
-            state.changes_for(None, ClientId(1), 0).files,
+            state.caches().changes_for(None, ClientId(1), 0).files,
             Some(vec![]),
             "a client's own changes are left out"
         );
-        assert_eq!(state.changes_for(None, ClientId(2), first.until_ns).files, Some(vec![]));
-        let a = state.stat(b"/a").unwrap().file;
+        assert_eq!(state.caches().changes_for(None, ClientId(2), first.until_ns).files, Some(vec![]));
+        let a = state.lookup().stat(b"/a").unwrap().file;
         apply(&mut state, 1, 2, 2, chmod("/a"));
-        let second = state.changes_for(None, ClientId(2), first.until_ns);
+        let second = state.caches().changes_for(None, ClientId(2), first.until_ns);
         assert_eq!(second.files, Some(vec![(a, false)]));
         let unlink = Mutation::Unlink { path: "/a".into(), recursive: false, only: ExpectedKind::Anything };
         apply(&mut state, 1, 3, 3, unlink);
-        let third = state.changes_for(None, ClientId(2), second.until_ns);
+        let third = state.caches().changes_for(None, ClientId(2), second.until_ns);
         assert_eq!(third.files, Some(vec![(FileId::ROOT, false), (a, true)]));
     }
 
@@ -160,8 +166,8 @@ mod tests {
         let mut state = Metadata::new();
         apply(&mut state, 1, 1, 1, mkdir("/a"));
         apply(&mut state, 3, 1, 2 + CHANGES_KEPT_MS, mkdir("/a/b"));
-        let a = state.stat(b"/a").unwrap().file;
-        assert_eq!(state.changes_for(None, ClientId(2), 0).files, Some(vec![(a, false)]));
+        let a = state.lookup().stat(b"/a").unwrap().file;
+        assert_eq!(state.caches().changes_for(None, ClientId(2), 0).files, Some(vec![(a, false)]));
     }
 
     #[test]
@@ -172,11 +178,18 @@ mod tests {
         recent.push(change(7));
         recent.push(Change { at_ns: 8, ..change(7) });
         assert_eq!(recent.changes.len(), 1, "equal changes are merged");
-        let mut state = Metadata { recent_changes: recent, clock_ns: 9, ..Metadata::new() };
-        assert_eq!(state.changes_for(None, ClientId(2), 4).files, None);
-        assert_eq!(state.changes_for(None, ClientId(2), 5).files, Some(vec![(FileId(1), false)]));
-        (0..=CHANGES_MAX as u64).for_each(|n| state.recent_changes.push(change(10 + n)));
-        assert_eq!(state.recent_changes.changes.len(), CHANGES_MAX);
-        assert_eq!(state.changes_for(None, ClientId(2), 9).files, None);
+        let mut state = Metadata::new();
+        state.apply(&LogCommand {
+            log_time_ns: 9,
+            wall_ns: 5,
+            salt: 1,
+            command: Command::Rules { number: 0 },
+        });
+        state.sharing_mut().recent_changes = recent;
+        assert_eq!(state.caches().changes_for(None, ClientId(2), 4).files, None);
+        assert_eq!(state.caches().changes_for(None, ClientId(2), 5).files, Some(vec![(FileId(1), false)]));
+        (0..=CHANGES_MAX as u64).for_each(|n| state.sharing_mut().recent_changes.push(change(10 + n)));
+        assert_eq!(state.sharing().recent_changes.changes.len(), CHANGES_MAX);
+        assert_eq!(state.caches().changes_for(None, ClientId(2), 9).files, None);
     }
 }

@@ -2,34 +2,26 @@
 //! and the batches in which such clients send their changes.
 //!
 //! - While a directory is delegated, requests of all other clients about names in it are refused
-//!   (`conflicts.rs`). The leader then recalls the delegation.
+//!   (`views/conflicts.rs`). The leader then recalls the delegation.
 //! - A batch is carried out as a whole or not at all, and only once: each holder numbers its batches.
 //! - The masters never have a reason to refuse a change of a holder, because nobody else can change the
 //!   directory. Where snapshots or the sticky bit could be such a reason, nothing is delegated, nor where new
 //!   inodes can inherit access control lists, nor while a store that their files can use is crowded.
 //! - Batches count towards quotas, but no quota refuses them. So a directory is delegated only while its
-//!   quotas have headroom (`quotas.rs`).
+//!   quotas have headroom (`ops/delegations/quotas.rs`).
 //! - A client that is limited to a directory gets delegations only there, and returns them before they leave
 //!   it.
 
-mod batch;
-mod conflicts;
-mod quotas;
-#[cfg(test)]
-mod tests;
-
-use crate::chunks::placement::PlacementHint;
-use crate::tree::Tree;
-use crate::{Answer, ClientScope, LogCommand, Metadata, Requester, require, require_rules};
+use super::Sharing;
+use crate::state::Step;
+use crate::tree::{Tree, require_at, route};
+use crate::{Answer, Requester, require};
 use bincode::{Decode, Encode};
 use common::limits::NAME_BYTES_MAX;
-use common::wire::client_master::{Attr, MasterReply, Policy};
-use common::wire::delegation::{
-    DELEGATED_ENTRIES_MAX, DelegationReply, DelegationRequest, RESERVED_FILES_MAX, RESERVED_NUMBERS_MAX,
-    RETURNED_MAX,
-};
-use common::wire::path::inode_path;
-use common::{ClientId, Code, Feature, FileId, Refusal};
+use common::wire::client_master::{MasterReply, SNAPSHOT_DIR};
+use common::wire::delegation::{Place, RETURNED_MAX};
+use common::wire::path::entry_path;
+use common::{ClientId, Code, FileId, Refusal};
 use imbl::OrdMap;
 
 /// A recalled directory is not delegated again for this much log time. Otherwise clients that take turns
@@ -41,8 +33,6 @@ const CONTENDED_DIRS_MAX: usize = 4096;
 const HOLDERS_MAX: usize = 4096;
 /// Maximum number of delegations of a client.
 const DIRECTORIES_MAX: u32 = 65_536;
-/// A directory with this mode bit is not delegated: only the masters know the users who remove names.
-const STICKY: u32 = 0o1000;
 
 /// The inode numbers from `next` up to, but not including, `end`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -76,7 +66,7 @@ pub(crate) struct Delegations {
 }
 
 impl Delegations {
-    fn put(&mut self, directory: FileId, holder: ClientId) {
+    pub(crate) fn put(&mut self, directory: FileId, holder: ClientId) {
         if self.directories.insert(directory, holder).is_none() {
             self.by_holder.insert((holder, directory), ());
             self.holders
@@ -124,7 +114,12 @@ impl Delegations {
         self.contended.extend(list);
     }
 
-    fn add_holder(&mut self, holder: ClientId, client: ClientId, name: &str) -> Answer<MasterReply> {
+    pub(crate) fn add_holder(
+        &mut self,
+        holder: ClientId,
+        client: ClientId,
+        name: &str,
+    ) -> Answer<MasterReply> {
         require(name.len() <= NAME_BYTES_MAX, Code::BadArgument, "name: at most 255 bytes")?;
         if self.holders.contains_key(&holder) {
             return Err(Refusal::new(Code::Exists, format!("holder {holder} of directories")));
@@ -144,7 +139,7 @@ impl Delegations {
 
     /// Ends the delegations that a holder returns. `recalled_ns` is the log time if they were recalled for
     /// another client.
-    fn release(
+    pub(crate) fn release(
         &mut self,
         holder: ClientId,
         directories: &[FileId],
@@ -194,7 +189,7 @@ impl Delegations {
     }
 
     /// Consumes a reserved inode number, and all reserved numbers below it.
-    fn take_reserved_inode(&mut self, holder: ClientId, inode: FileId) -> Answer<()> {
+    pub(crate) fn take_reserved_inode(&mut self, holder: ClientId, inode: FileId) -> Answer<()> {
         let numbers = &mut self.holders.get_mut(&holder).expect("the caller found it").reserved_inodes;
         numbers.retain(|reserved| inode.0 < reserved.end);
         match numbers.first_mut() {
@@ -209,7 +204,7 @@ impl Delegations {
         }
     }
 
-    fn is_same_client(&self, by: Requester, holder: ClientId) -> bool {
+    pub(crate) fn is_same_client(&self, by: Requester, holder: ClientId) -> bool {
         match by {
             Requester::Other => false,
             Requester::Holder(id) => id == holder,
@@ -218,11 +213,11 @@ impl Delegations {
     }
 }
 
-fn refuse_ended_holder<T>(holder: ClientId) -> Answer<T> {
+pub(crate) fn refuse_ended_holder<T>(holder: ClientId) -> Answer<T> {
     Err(Refusal::new(Code::ClientEnded, format!("holder {holder} of directories")))
 }
 
-impl Metadata {
+impl Sharing {
     /// Whether a client may have delegations of directories.
     pub fn is_delegation_holder(&self, holder: ClientId) -> bool {
         self.delegations.holders.contains_key(&holder)
@@ -241,147 +236,44 @@ impl Metadata {
         self.delegations.directories.get(&directory).copied()
     }
 
-    /// Carries out a request of a holder. `by` is the client if it is limited to a directory.
-    pub(crate) fn apply_delegation_request(
-        &mut self,
-        entry: &LogCommand,
-        request: &DelegationRequest,
-        by: Option<&ClientScope>,
-    ) -> Answer<MasterReply> {
-        require_rules(self.rules, Feature::Delegations, "it")?;
-        let holder = request.holder();
-        let client = entry.command.request().map_or(holder, |request| request.client);
-        match (request, self.delegations.holders.get_mut(&holder)) {
-            (DelegationRequest::Begin { .. }, _) => {}
-            (_, Some(known)) => known.client = client,
-            (_, None) => return refuse_ended_holder(holder),
-        }
-        match request {
-            DelegationRequest::Begin { name, .. } => self.delegations.add_holder(holder, client, name),
-            DelegationRequest::Delegate { directory, .. } => {
-                let (attr, policy) =
-                    self.delegate(holder, *directory, self.nearest_quota(*directory).is_none())?;
-                Ok(MasterReply::Delegation(DelegationReply::Delegated { attr, policy }))
-            }
-            DelegationRequest::DelegateUnderQuota { directory, .. } => {
-                let (attr, policy) =
-                    self.delegate(holder, *directory, self.has_quota_headroom(*directory))?;
-                let quota = self.nearest_quota(*directory);
-                let quota = quota.filter(|quota| by.is_none_or(|by| self.is_within(by.root, *quota)));
-                Ok(MasterReply::Delegation(DelegationReply::DelegatedUnderQuota { attr, policy, quota }))
-            }
-            DelegationRequest::Reserve { numbers, files, like, near, .. } => {
-                let hint = PlacementHint { near, salt: entry.salt };
-                let reply = self.reserve_inodes(holder, *numbers, *files, *like, hint, entry.wall_ns)?;
-                if let (Some(by), MasterReply::Delegation(DelegationReply::Reserved { files, .. })) =
-                    (by, &reply)
-                {
-                    self.orphan_roots.extend(files.iter().map(|(file, _)| (*file, by.root)));
-                    // A mount can use reserved files in any directory, so charge them to the quotas of its
-                    // root, which always apply.
-                    files.iter().for_each(|(file, _)| self.charge_to_quotas(*file, by.root));
-                }
-                Ok(reply)
-            }
-            DelegationRequest::Batch { number, changes, .. } => {
-                self.apply_batch(holder, by, *number, changes)?;
-                Ok(self.recalls_for_quotas(holder, changes))
-            }
-            DelegationRequest::Return { directories, recalled, .. } => {
-                self.delegations.release(holder, directories, recalled.then_some(self.clock_ns))
-            }
-            DelegationRequest::End { .. } => {
-                self.delegations.remove_holder(holder);
-                Ok(MasterReply::Done)
-            }
-        }
+    /// Records the id under which a holder sends its requests. Refuses if the holder has ended.
+    pub(crate) fn set_client_of(&mut self, holder: ClientId, client: ClientId) -> Answer<()> {
+        let Some(known) = self.delegations.holders.get_mut(&holder) else {
+            return refuse_ended_holder(holder);
+        };
+        known.client = client;
+        Ok(())
     }
 
-    fn delegate(
-        &mut self,
-        holder: ClientId,
-        directory: FileId,
-        has_headroom: bool,
-    ) -> Answer<(Attr, Policy)> {
-        let path = inode_path(directory);
-        let is_live = self.tree.inodes().contains_key(&directory) && self.tree.is_live(directory);
-        require(is_live, Code::NoSuchFileId, directory)?;
-        require(self.tree.is_directory(directory), Code::NotADirectory, directory)?;
-        let attr = self.attr(directory);
-        match self.delegated_to(directory) {
-            Some(other) => require(other == holder, Code::Delegated, directory)?,
-            None => {
-                let contended = self.delegations.contended.get(&directory);
-                let is_calm =
-                    contended.is_none_or(|at| self.clock_ns >= at.saturating_add(CONTENTION_BACKOFF_NS));
-                require(is_calm, Code::Locked, directory)?;
-                let known = &self.delegations.holders[&holder];
-                // The masters must see each change beside a receiver before it succeeds.
-                let is_received = self.rules.has(Feature::GuardedTransfers)
-                    && self.tree.upwards(directory).any(|at| self.retention.receiving().contains(&at));
-                let can_be_delegated = attr.mode & STICKY == 0
-                    && attr.device == 0
-                    && attr.count <= DELEGATED_ENTRIES_MAX
-                    && has_headroom
-                    && !is_received
-                    && !self.may_use_crowded_store(directory)
-                    && self.refuse_with_snapshots(directory, &path).is_ok()
-                    && known.directory_count < DIRECTORIES_MAX;
-                require(can_be_delegated, Code::Locked, directory)?;
-                self.delegations.put(directory, holder);
-            }
-        }
-        Ok((attr, self.tree.policy_of(directory)))
+    /// Whether enough time has passed since a delegation of this directory was recalled.
+    pub(crate) fn is_calm(&self, step: Step, directory: FileId) -> bool {
+        let contended = self.delegations.contended.get(&directory);
+        contended.is_none_or(|at| step.clock_ns >= at.saturating_add(CONTENTION_BACKOFF_NS))
     }
 
-    fn may_use_crowded_store(&self, directory: FileId) -> bool {
-        if self.rules.has(Feature::DelegationsBesideCrowdedStores) {
-            self.stores.is_crowded_for(&self.tree.policy_of(directory))
-        } else {
-            self.stores.excess_bytes() > 0
-        }
+    pub(crate) fn may_hold_more(&self, holder: ClientId) -> bool {
+        self.delegations.holders[&holder].directory_count < DIRECTORIES_MAX
     }
 
-    fn reserve_inodes(
-        &mut self,
-        holder: ClientId,
-        numbers: u32,
-        files: u32,
-        like: FileId,
-        PlacementHint { near, salt }: PlacementHint,
-        now: i64,
-    ) -> Answer<MasterReply> {
-        if numbers > RESERVED_NUMBERS_MAX || files > RESERVED_FILES_MAX || near.len() > NAME_BYTES_MAX {
-            return Err(Refusal::new(Code::BadArgument, "too many inodes at a time"));
-        }
-        let mut made = vec![];
-        let mut chunk_bytes = 0;
-        if files > 0 {
-            let like = inode_path(like);
-            for n in 0..u64::from(files) {
-                // Vary the salt, so that the chunks are placed independently.
-                match self.reserve_file(&like, PlacementHint { near, salt: salt.wrapping_add(n) }, now) {
-                    Ok(MasterReply::AttrAndChunk { attr, chunk: Some(chunk) }) => {
-                        chunk_bytes = attr.chunk_bytes;
-                        made.push((attr.file, chunk));
-                    }
-                    Ok(_) => unreachable!("it has a chunk"),
-                    // Return the files for which there was space.
-                    Err(_) if !made.is_empty() => break,
-                    Err(refusal) => return Err(refusal),
-                }
-            }
-        }
-        let from = self.next_file;
-        self.next_file += u64::from(numbers);
-        if numbers > 0 {
-            let known = self.delegations.holders.get_mut(&holder).expect("the caller found it");
-            known.reserved_inodes.push(ReservedInodes { next: from, end: self.next_file });
-        }
-        Ok(MasterReply::Delegation(DelegationReply::Reserved {
-            first: FileId(from),
-            files: made,
-            chunk_bytes,
-        }))
+    pub(crate) fn add_reserved_inodes(&mut self, holder: ClientId, from: u64, end: u64) {
+        let known = self.delegations.holders.get_mut(&holder).expect("the caller found it");
+        known.reserved_inodes.push(ReservedInodes { next: from, end });
+    }
+
+    /// The path of a name in a directory that is delegated to this client.
+    pub(crate) fn path_delegated_to(&self, holder: ClientId, place: &Place) -> Answer<Vec<u8>> {
+        let path = entry_path(place.directory, &place.name);
+        let is_name = route(&path)?.names == [&place.name[..]] && place.name != SNAPSHOT_DIR;
+        require_at(is_name, Code::BadName, &path)?;
+        require_at(self.delegated_to(place.directory) == Some(holder), Code::Delegated, &path)?;
+        Ok(path)
+    }
+
+    pub(crate) fn last_batch_of(&self, holder: ClientId) -> Option<u64> {
+        self.delegations.holders.get(&holder).map(|known| known.last_batch)
+    }
+
+    pub(crate) fn set_last_batch(&mut self, holder: ClientId, number: u64) {
+        self.delegations.holders.get_mut(&holder).expect("the caller found it").last_batch = number;
     }
 }

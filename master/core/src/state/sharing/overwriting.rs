@@ -1,10 +1,11 @@
 //! Tracks files that are being overwritten in place. A writer announces a period of overwrites in advance, so
 //! the file's times change even if the writer dies before it reports them.
 
-use crate::Metadata;
+use super::Sharing;
+use crate::state::Step;
 use bincode::{Decode, Encode};
 use common::wire::client_master::OVERWRITING_MS;
-use common::{ChunkHandle, ClientId, FileId};
+use common::{ClientId, FileId};
 use imbl::OrdMap;
 
 /// The files that are being overwritten, whose cached data clients must not trust.
@@ -23,7 +24,7 @@ pub(crate) struct OverwritePeriod {
     /// The writer; `None` if there are several.
     sole_writer: Option<ClientId>,
     /// The modification time, unless a program has set it.
-    mtime_ns: Option<i64>,
+    pub mtime_ns: Option<i64>,
 }
 
 impl OverwritePeriods {
@@ -54,71 +55,37 @@ impl OverwritePeriods {
     }
 }
 
-impl Metadata {
-    /// Begins a period in which a client may overwrite a file without reporting each write.
-    pub(crate) fn begin_overwriting(
+impl Sharing {
+    /// Whether a file's data can change without a change of its times.
+    pub(crate) fn is_overwriting(&self, file: FileId) -> bool {
+        self.overwriting.all().contains_key(&file)
+    }
+
+    pub(crate) fn begin_overwrite_period(
         &mut self,
+        step: Step,
         file: FileId,
         by: Option<ClientId>,
         mtime_ns: Option<i64>,
-        now: i64,
     ) {
-        let Some(inode) = self.tree.inodes().get(&file).filter(|_| self.tree.file(file).is_some()) else {
-            return;
-        };
-        let before = inode.mtime_ns;
-        let ctime_ns = inode.ctime_ns;
-        let (new, later) =
-            mtime_ns.map_or((before, now), |at_ns| self.times_after_write(before, ctime_ns, at_ns));
-        self.clear_object_metadata_if_tagged(file);
-        self.tree.touch(file, new, later.max(ctime_ns + 1));
         let by =
             by.filter(|_| self.overwriting.all().get(&file).is_none_or(|period| period.sole_writer == by));
-        let until_ns = self.clock_ns + OVERWRITING_MS * 1_000_000;
-        self.overwriting
-            .put(file, OverwritePeriod { until_ns, sole_writer: by, mtime_ns: mtime_ns.map(|_| new) });
+        let until_ns = step.clock_ns + OVERWRITING_MS * 1_000_000;
+        self.overwriting.put(file, OverwritePeriod { until_ns, sole_writer: by, mtime_ns });
     }
 
-    /// Ends the expired overwrite periods. Their last writes may never be reported, so this advances the
-    /// files' times, for the sake of caches and incremental backups. Returns whether any file changed.
-    pub(crate) fn end_overwriting(&mut self) -> bool {
-        let mut any = false;
-        while let Some((until_ns, file)) = self.overwriting.by_expiry.get_min().copied()
-            && until_ns <= self.clock_ns
-        {
-            let period = self.overwriting.remove(file).expect("both lists have the same files");
-            if let Some(inode) = self.tree.inodes().get(&file) {
-                let mtime_ns = inode.mtime_ns;
-                let ctime_ns = inode.ctime_ns;
-                let is_of_write = period.mtime_ns == Some(mtime_ns);
-                self.tree.touch(file, mtime_ns + i64::from(is_of_write), ctime_ns + 1);
-                any = true;
-            }
-        }
-        any
+    pub(crate) fn take_ended_overwrite_period(&mut self, step: Step) -> Option<(FileId, OverwritePeriod)> {
+        let (_, file) =
+            *self.overwriting.by_expiry.get_min().filter(|(until_ns, _)| *until_ns <= step.clock_ns)?;
+        Some((file, self.overwriting.remove(file).expect("both lists have the same files")))
     }
 
-    /// Handles a primary's report that a sealed chunk was overwritten. Advances the change time by 1 ns, and
-    /// the modification time too, since mounts of build 7d5ff7c compare only that. The client's own report
-    /// sets the real time later.
-    pub(crate) fn on_overwritten(&mut self, handle: ChunkHandle) {
-        let Some(file) = self.chunks.get(&handle).map(|chunk| chunk.file) else { return };
-        // The chunk may survive only in a snapshot, without its file.
-        let Some(inode) = self.tree.inodes().get(&file) else { return };
-        let before = inode.mtime_ns;
-        let ctime_ns = inode.ctime_ns;
-        let mtime_ns = before.saturating_add(1);
-        self.clear_object_metadata_if_tagged(file);
-        self.tree.touch(file, mtime_ns, ctime_ns.saturating_add(1));
+    /// Lets the period of a file follow its modification time, if the time `before` came from that period.
+    pub(crate) fn advance_overwrite_time(&mut self, file: FileId, before: i64, mtime_ns: i64) {
         if let Some(period) =
             self.overwriting.files.get_mut(&file).filter(|period| period.mtime_ns == Some(before))
         {
             period.mtime_ns = Some(mtime_ns);
         }
-    }
-
-    /// Whether a file's data can change without a change of its times.
-    pub(crate) fn is_overwriting(&self, file: FileId) -> bool {
-        self.overwriting.all().contains_key(&file)
     }
 }

@@ -2,8 +2,8 @@
 //! before that, they learn of the truncation when they renew their leases. So do the other replicas, which
 //! then free the blocks behind the new end.
 
-use crate::Metadata;
-use common::wire::chunk_master::TruncationCursor;
+use super::Sharing;
+use crate::Storage;
 use common::{ChunkHandle, StoreId};
 use imbl::Vector;
 
@@ -21,9 +21,9 @@ pub struct RecentTruncations {
 
 /// A chunk that was shortened or released by its file, and its primary at that time.
 #[derive(Clone, Copy, Debug)]
-struct Truncation {
-    handle: ChunkHandle,
-    primary: StoreId,
+pub(crate) struct Truncation {
+    pub handle: ChunkHandle,
+    pub primary: StoreId,
 }
 
 impl RecentTruncations {
@@ -36,37 +36,22 @@ impl RecentTruncations {
     }
 
     /// The truncations after the first `number` ones. `None` if not all of them are remembered.
-    fn since(&self, number: u64) -> Option<impl Iterator<Item = Truncation> + '_> {
+    pub(crate) fn since(&self, number: u64) -> Option<impl Iterator<Item = Truncation> + '_> {
         let more = usize::try_from(self.total_count.checked_sub(number)?).ok()?;
         let known = self.latest.len().checked_sub(more)?;
         Some(self.latest.iter().skip(known).copied())
     }
+
+    pub(crate) fn total_count(&self) -> u64 {
+        self.total_count
+    }
 }
 
-impl Metadata {
+impl Sharing {
     /// Remembers that a file uses less of a chunk than before, or is about to release it.
-    pub(crate) fn record_truncation(&mut self, handle: ChunkHandle) {
-        let primary = self.chunks[&handle].primary;
+    pub(crate) fn record_truncation(&mut self, storage: &Storage, handle: ChunkHandle) {
+        let primary = storage.chunks()[&handle].primary;
         self.recent_truncations.push(Truncation { handle, primary });
-    }
-
-    /// For a lease renewal: the store's new cursor, and its chunks that were truncated since `cursor`. The
-    /// list is `None` if unknown, as for a cursor from another leader.
-    pub fn truncations_for(
-        &self,
-        store: StoreId,
-        term: u64,
-        cursor: TruncationCursor,
-    ) -> (TruncationCursor, Option<Vec<ChunkHandle>>) {
-        let since = if cursor.term == term { self.recent_truncations.since(cursor.number) } else { None };
-        let affects_store = |truncation: &Truncation| match self.chunk(truncation.handle) {
-            Some(chunk) => chunk.primary == store || self.chunks.holders(chunk).replicas().contains(&store),
-            None => truncation.primary == store,
-        };
-        let handles = since.map(|truncations| {
-            truncations.filter(affects_store).map(|truncation| truncation.handle).collect()
-        });
-        (TruncationCursor { term, number: self.recent_truncations.total_count }, handles)
     }
 }
 

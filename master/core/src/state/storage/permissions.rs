@@ -1,10 +1,11 @@
 //! Authorizes the requests that a chunkserver sends for its stores.
 
-use crate::{Answer, Metadata, require};
+use super::Storage;
+use crate::{Answer, require};
 use common::wire::chunk_master::StoreRequest;
 use common::{ChunkHandle, Code, Epoch, ServerId, StoreId};
 
-impl Metadata {
+impl Storage {
     /// Checks that a chunkserver sends a request only for its own stores.
     ///
     /// The store need not be a replica of the chunk: a former replica learns of its removal from the

@@ -11,9 +11,11 @@
 pub(crate) mod racks;
 mod sample;
 
-use crate::stores::PLACEMENT_WEIGHT;
-use crate::stores::fullness::FillLimit;
-use crate::{Metadata, StoreRecord, Stores};
+use super::Storage;
+use super::stores::PLACEMENT_WEIGHT;
+use super::stores::fullness::FillLimit;
+use crate::state::Step;
+use crate::{StoreRecord, Stores};
 use common::{Feature, ServerId, StoreId};
 use std::collections::BTreeSet;
 
@@ -64,13 +66,13 @@ struct PlacementScore {
 
 impl PlacementScore {
     /// The score of a store as the first one of a chunk.
-    fn new(state: &Metadata, id: StoreId, store: &StoreRecord, norm: Norm, salt: u64) -> PlacementScore {
-        let recent_chunks = store.recent_chunks(state.clock_ns);
+    fn new(step: Step, id: StoreId, store: &StoreRecord, norm: Norm, salt: u64) -> PlacementScore {
+        let recent_chunks = store.recent_chunks(step.clock_ns);
         let used_permille = store.used_permille();
         PlacementScore {
             suspected: store.suspected,
             widens_scatter: false,
-            has_many_new_chunks: state.rules.has(Feature::ManyRecent)
+            has_many_new_chunks: step.has(Feature::ManyRecent)
                 && u64::from(recent_chunks) > norm.recent_chunks_max,
             is_fuller_than_average: used_permille > norm.used_permille + AVERAGE_SLACK_PERMILLE,
             recent_chunks,
@@ -90,10 +92,10 @@ struct Norm {
 }
 
 impl Norm {
-    fn of(state: &Metadata, stores: &[(StoreId, &StoreRecord)]) -> Norm {
+    fn of(step: Step, stores: &[(StoreId, &StoreRecord)]) -> Norm {
         let count = stores.len().max(1) as u64;
         let used: u64 = stores.iter().map(|(_, s)| s.used_permille()).sum();
-        let recent: u64 = stores.iter().map(|(_, s)| u64::from(s.recent_chunks(state.clock_ns))).sum();
+        let recent: u64 = stores.iter().map(|(_, s)| u64::from(s.recent_chunks(step.clock_ns))).sum();
         Norm {
             used_permille: used / count,
             recent_chunks_max: (RECENT_FACTOR_MAX * recent / count).max(2 * u64::from(PLACEMENT_WEIGHT)),
@@ -103,36 +105,42 @@ impl Norm {
 
 /// The stores of a new chunk: first the primary, then the others in the order of the chain. There are fewer
 /// than requested only if there are not enough servers.
-pub fn place(state: &Metadata, request: &PlacementRequest) -> Vec<StoreId> {
-    place_within(state, request, FillLimit::Ordinary)
+pub fn place(storage: &Storage, step: Step, request: &PlacementRequest) -> Vec<StoreId> {
+    place_within(storage, step, request, FillLimit::Ordinary)
 }
 
 /// Whether placement compares a sample of the stores instead of all.
-pub(crate) fn is_sampled(state: &Metadata) -> bool {
-    state.stores.len() > UNSAMPLED_STORES_MAX && state.rules.has(Feature::SampledPlacement)
+pub(crate) fn is_sampled(storage: &Storage, step: Step) -> bool {
+    storage.stores.len() > UNSAMPLED_STORES_MAX && step.has(Feature::SampledPlacement)
 }
 
 /// Like `place`, but the caller decides whether the stores' reserves may be used.
-pub(crate) fn place_within(state: &Metadata, request: &PlacementRequest, room: FillLimit) -> Vec<StoreId> {
+pub(crate) fn place_within(
+    storage: &Storage,
+    step: Step,
+    request: &PlacementRequest,
+    room: FillLimit,
+) -> Vec<StoreId> {
     let stores = |is_drained: bool| {
-        let all = state.all_stores().filter(move |(id, _)| state.stores.is_drained(*id) == is_drained);
-        all.filter(|(id, store)| can_take_chunk(&state.stores, *id, store, request, room))
+        let all = storage.all_stores().filter(move |(id, _)| storage.stores.is_drained(*id) == is_drained);
+        all.filter(|(id, store)| can_take_chunk(&storage.stores, *id, store, request, room))
     };
     let mut chosen = vec![];
     // Pools lack the full stores, whose reserves are rarely asked for.
-    if is_sampled(state) && room == FillLimit::Ordinary {
-        chosen = sample::choose_stores(state, request);
+    if is_sampled(storage, step) && room == FillLimit::Ordinary {
+        chosen = sample::choose_stores(storage, step, request);
     } else {
-        choose_stores(state, request, &stores(false).collect::<Vec<_>>(), &mut chosen);
+        choose_stores(storage, step, request, &stores(false).collect::<Vec<_>>(), &mut chosen);
     }
-    if chosen.len() < request.replicas && state.rules.has(Feature::DrainsFillIn) {
+    if chosen.len() < request.replicas && step.has(Feature::DrainsFillIn) {
         // Skip drained servers that are empty already: an administrator may remove them at any moment.
         let has_chunks = |server: ServerId| {
-            let is_there = |id: &StoreId| state.store(*id).is_some_and(|store| store.server == server);
-            state.chunks.sets().any(|(holders, _)| holders.stores().iter().any(is_there))
+            let is_there = |id: &StoreId| storage.store(*id).is_some_and(|store| store.server == server);
+            storage.chunks.sets().any(|(holders, _)| holders.stores().iter().any(is_there))
         };
         choose_stores(
-            state,
+            storage,
+            step,
             request,
             &stores(true).filter(|(_, s)| has_chunks(s.server)).collect::<Vec<_>>(),
             &mut chosen,
@@ -147,12 +155,13 @@ pub(crate) fn place_within(state: &Metadata, request: &PlacementRequest, room: F
 
 /// Adds the best of the candidates to the stores that are chosen already.
 fn choose_stores<'a>(
-    state: &Metadata,
+    storage: &Storage,
+    step: Step,
     request: &PlacementRequest,
     candidates: &[(StoreId, &'a StoreRecord)],
     chosen: &mut Vec<(StoreId, &'a StoreRecord)>,
 ) {
-    let norm = Norm::of(state, candidates);
+    let norm = Norm::of(step, candidates);
     while chosen.len() < request.replicas {
         let servers: BTreeSet<ServerId> = chosen.iter().map(|(_, s)| s.server).collect();
         let racks: BTreeSet<&str> = chosen.iter().map(|(_, s)| s.register.rack.as_str()).collect();
@@ -160,8 +169,8 @@ fn choose_stores<'a>(
         let other_rack = left().any(|(_, s)| !racks.contains(s.register.rack.as_str()));
         let allowed = left().filter(|(_, s)| !other_rack || !racks.contains(s.register.rack.as_str()));
         let score = |id: StoreId, store: &StoreRecord| PlacementScore {
-            widens_scatter: chosen.iter().any(|(c, _)| state.widens_scatter(*c, id)),
-            ..PlacementScore::new(state, id, store, norm, request.salt)
+            widens_scatter: chosen.iter().any(|(c, _)| storage.widens_scatter(*c, id)),
+            ..PlacementScore::new(step, id, store, norm, request.salt)
         };
         match allowed.min_by_key(|(id, s)| score(*id, s)) {
             Some((id, store)) => chosen.push((*id, store)),

@@ -7,11 +7,12 @@ mod outages;
 pub(crate) mod pools;
 mod recovery;
 mod reports;
-pub(crate) mod space;
+mod space;
 mod table;
 
+use super::Storage;
 use crate::small_map::SmallMap;
-use crate::{Answer, Metadata, require};
+use crate::{Answer, require};
 use bincode::{Decode, Encode};
 use common::limits::{STORES_MAX, WHOLE_TABLE_STORES_MAX};
 use common::wire::chunk_master::{Register, StoreDetails, StoreReply};
@@ -317,11 +318,7 @@ impl Stores {
     }
 }
 
-impl Metadata {
-    pub fn stores(&self) -> &Stores {
-        &self.stores
-    }
-
+impl Storage {
     pub fn store(&self, id: StoreId) -> Option<&StoreRecord> {
         self.stores.get(&id)
     }

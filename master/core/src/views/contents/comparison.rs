@@ -7,10 +7,11 @@
 //! The changes and their order depend on names and attributes alone, not on ids. So a new leader can continue
 //! a list, and a receiver can compare the list of its copy with that of the original.
 
+use super::Contents;
 use super::walk::{KeptPath, KeptPaths, Subtree, Visit, Walk};
 use crate::tree::Tree;
 use crate::tree::inode::{Body, FilePart, Origin};
-use crate::{Answer, ClientScope, Metadata};
+use crate::{Answer, ClientScope};
 use common::wire::client_master::FileKind;
 use common::wire::client_master::differences::{
     Change, Difference, DifferenceQuery, InodeAttributes, InodeChange, Step, TreeVersion,
@@ -49,13 +50,13 @@ fn number_of(version: TreeVersion) -> u64 {
     if let TreeVersion::Snapshot(number) = version { number } else { 0 }
 }
 
-impl Metadata {
+impl Contents<'_> {
     /// Checks that a client may compare these versions. Returns the number of the later snapshot, or 0.
-    pub fn check_comparison(&self, by: Option<&ClientScope>, query: &DifferenceQuery) -> Answer<u64> {
-        self.require_visible_directory(by, query.directory)?;
+    pub fn check_comparison(self, by: Option<&ClientScope>, query: &DifferenceQuery) -> Answer<u64> {
+        self.trees().require_visible_directory(by, query.directory)?;
         for version in [query.base, query.goal] {
             if let TreeVersion::Snapshot(number) = version {
-                self.require_snapshot_of(query.directory, number)?;
+                self.history.require_snapshot_of(query.directory, number)?;
             }
         }
         Ok(number_of(query.base).max(number_of(query.goal)))
@@ -63,13 +64,13 @@ impl Metadata {
 
     /// Compares two versions that `check_comparison` has accepted in this state. The time grows with the
     /// changes in the whole cluster.
-    pub fn compare(&self, query: &DifferenceQuery) -> Comparison {
+    pub fn compare(self, query: &DifferenceQuery) -> Comparison {
         let [base, goal] = [query.base, query.goal].map(|version| match version {
             TreeVersion::Empty => Subtree::new(Tree::new(), None),
             TreeVersion::Snapshot(number) => {
-                Subtree::new(self.snapshots[&number].tree.clone(), Some(query.directory))
+                Subtree::new(self.history.snapshots()[&number].tree.clone(), Some(query.directory))
             }
-            TreeVersion::Live => Subtree::new(self.tree.clone(), Some(query.directory)),
+            TreeVersion::Live => Subtree::new(self.namespace.tree().clone(), Some(query.directory)),
         });
         let mut changed = BTreeMap::new();
         if !base.is_empty() && !goal.is_empty() {
@@ -90,21 +91,22 @@ impl Metadata {
         Comparison { base, goal, changed }
     }
 
-    fn files_forked_between(&self, query: &DifferenceQuery) -> impl Iterator<Item = FileId> {
+    fn files_forked_between(self, query: &DifferenceQuery) -> impl Iterator<Item = FileId> {
         let [a, b] = [query.base, query.goal].map(|version| {
             (if version == TreeVersion::Live { u64::MAX } else { number_of(version) }, ChunkHandle::HOLE)
         });
-        let kept = self.snapshots.tables().kept_chunks.range(a.min(b)..=a.max(b));
-        kept.filter_map(|((_, handle), ())| Some(self.chunks.get(handle)?.file))
+        let kept = self.history.snapshots().tables().kept_chunks.range(a.min(b)..=a.max(b));
+        kept.filter_map(|((_, handle), ())| Some(self.storage.chunks().get(handle)?.file))
     }
 
     /// The chunks that have the data of a file in one version. Neither a late report of a length nor a seal
     /// makes two versions differ.
-    fn parts_as_of(&self, version: TreeVersion, tree: &Tree, id: FileId) -> Vec<FilePart> {
+    fn parts_as_of(self, version: TreeVersion, tree: &Tree, id: FileId) -> Vec<FilePart> {
         let number = number_of(version);
         let parts = tree.file(id).into_iter().flat_map(|file| file.parts());
-        let mut parts: Vec<FilePart> =
-            parts.map(|part| FilePart { handle: self.chunk_as_of(number, part.handle), ..*part }).collect();
+        let mut parts: Vec<FilePart> = parts
+            .map(|part| FilePart { handle: self.history.chunk_as_of(number, part.handle), ..*part })
+            .collect();
         if let Some((last, (_, chunk))) =
             parts.last_mut().zip(self.open_chunk_in(number, &tree.inodes()[&id]))
         {
@@ -131,8 +133,8 @@ fn attributes_of(tree: &Tree, id: FileId) -> InodeAttributes {
 }
 
 impl Comparison {
-    /// Passes each change to `emit`, and stops at its first error. New and removed trees take no memory, except
-    /// for the paths of their files with several names.
+    /// Passes each change to `emit`, and stops at its first error. New and removed trees take no memory,
+    /// except for the paths of their files with several names.
     pub fn list(&self, emit: Emit) -> Answer<()> {
         let mut old = Walk::new(&self.base, &self.goal);
         let mut new = Walk::new(&self.goal, &self.base);

@@ -3,10 +3,11 @@
 //!
 //! No index leads from a store to the trash, so the leader scans the trash in bounded rounds.
 
+use super::Contents;
 use super::freed::{SearchRound, TrashWalk};
-use super::reclaim::RECLAIMED_ITEMS_MAX;
-use crate::namespace::trash::{Trash, TrashKey};
-use crate::{Metadata, Reclaim};
+use crate::Reclaim;
+use crate::state::namespace::ledger::reclaim::RECLAIMED_ITEMS_MAX;
+use crate::state::namespace::trash::{Trash, TrashKey};
 use common::{FileId, StoreId};
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -39,8 +40,8 @@ pub struct ReclaimFinding {
 impl ReclaimSearch {
     /// Continues the search. `claimed_ns` is from `report_cutoff_ns`. Stores have to report their use again
     /// before the next round.
-    pub fn run_round(&mut self, state: &Metadata, claimed_ns: u64) -> ReclaimFinding {
-        let mut round = SearchRound::new(state);
+    pub fn run_round(&mut self, contents: Contents, claimed_ns: u64) -> ReclaimFinding {
+        let mut round = SearchRound::new(contents);
         if round.frees_enough() {
             return ReclaimFinding::default();
         }
@@ -55,16 +56,16 @@ impl ReclaimSearch {
         }
         self.crowded_stores.extend(round.crowded_stores());
         round.count_trash_over_quota();
-        let puts = state.silent_puts(claimed_ns).filter(|file| round.count_freed_bytes(*file));
+        let puts = contents.namespace.silent_puts(claimed_ns).filter(|file| round.count_freed_bytes(*file));
         let mut reclaim =
             Reclaim { cutoff_ns: claimed_ns, puts: puts.take(RECLAIMED_ITEMS_MAX).collect(), trash: vec![] };
         round.refill_steps();
-        let is_complete = self.search_trash(&state.trash, &mut round, &mut reclaim);
+        let is_complete = self.search_trash(contents.namespace.trash(), &mut round, &mut reclaim);
         if is_complete {
             self.ended_ns.get_or_insert(claimed_ns);
         }
         let reclaim = Some(reclaim).filter(|reclaim| !reclaim.trash.is_empty() || !reclaim.puts.is_empty());
-        let useless_until_ns = if is_complete && reclaim.is_none() { state.clock_ns } else { 0 };
+        let useless_until_ns = if is_complete && reclaim.is_none() { contents.step.clock_ns } else { 0 };
         ReclaimFinding { reclaim, exhausted_until_ns: useless_until_ns }
     }
 

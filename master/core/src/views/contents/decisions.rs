@@ -1,6 +1,7 @@
 //! Decides requests of stores, as far as the masters' state is sufficient.
 
-use crate::{Answer, Command, Metadata, require};
+use super::Contents;
+use crate::{Answer, Command, require};
 use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::{ChunkHandle, Code, Epoch, Feature, StoreId};
 
@@ -15,12 +16,12 @@ pub enum Decision {
     NeedsLeader,
 }
 
-impl Metadata {
-    pub fn decide(&self, request: &StoreRequest) -> Answer<Decision> {
+impl Contents<'_> {
+    pub fn decide(self, request: &StoreRequest) -> Answer<Decision> {
         match *request {
             StoreRequest::Confirm { store, session, handle } => {
-                require(self.stores.session_of(store) == Some(session), Code::NotInSession, store)?;
-                self.config_for_store(handle).map(Decision::Answer)
+                require(self.storage.stores().session_of(store) == Some(session), Code::NotInSession, store)?;
+                self.storage.config_for_store(handle).map(Decision::Answer)
             }
             // A primary that was restarted, or has lost track of the other replicas, starts over in a new
             // epoch.
@@ -34,7 +35,10 @@ impl Metadata {
                     if self.is_fork_due(handle) {
                         Decision::Propose(Command::Fork { handle, epoch })
                     } else {
-                        Decision::Answer(StoreReply::Fork { to: None, snapshot: self.last_snapshot() })
+                        Decision::Answer(StoreReply::Fork {
+                            to: None,
+                            snapshot: self.history.last_snapshot(),
+                        })
                     }
                 })
             }
@@ -42,11 +46,12 @@ impl Metadata {
                 Ok(Decision::Propose(Command::Forked { handle, epoch, to, length }))
             }
             StoreRequest::Seal { store, handle, epoch, length, .. } => {
-                require(self.config(handle)?.primary == store, Code::NotPrimary, handle)?;
+                require(self.storage.config(handle)?.primary == store, Code::NotPrimary, handle)?;
                 Ok(Decision::Propose(Command::Seal { handle, epoch, length }))
             }
             StoreRequest::Overwritten { store, handle } => {
-                let Some(chunk) = self.chunks.get(&handle).filter(|_| self.rules.has(Feature::Overwritten))
+                let Some(chunk) =
+                    self.storage.chunks().get(&handle).filter(|_| self.step.has(Feature::Overwritten))
                 else {
                     return Ok(Decision::Answer(StoreReply::Done));
                 };
@@ -58,14 +63,14 @@ impl Metadata {
                 Ok(Decision::Propose(Command::Join { handle, epoch, replica, attempt }))
             }
             StoreRequest::AskPosition { uuid } => {
-                Ok(Decision::Answer(StoreReply::Position(self.log_position_of(uuid))))
+                Ok(Decision::Answer(StoreReply::Position(self.storage.log_position_of(uuid))))
             }
             StoreRequest::RecordPosition { store, session, position } => {
-                self.stores.may_record_position(self.rules, store, session)?;
+                self.storage.stores().may_record_position(self.step.rules, store, session)?;
                 Ok(Decision::Propose(Command::StorePosition { store, session, position }))
             }
             StoreRequest::ListCopies { store, after } => {
-                Ok(Decision::Answer(StoreReply::Copies(self.copies_on(store, after))))
+                Ok(Decision::Answer(StoreReply::Copies(self.storage.copies_on(store, after))))
             }
             _ => Ok(Decision::NeedsLeader),
         }
@@ -73,17 +78,17 @@ impl Metadata {
 
     /// If the store is not the chunk's primary in this epoch, the answer is the current configuration.
     fn decide_if_primary(
-        &self,
+        self,
         store: StoreId,
         handle: ChunkHandle,
         epoch: Epoch,
         then: impl FnOnce() -> Decision,
     ) -> Answer<Decision> {
-        let chunk = self.chunks.find(handle)?;
+        let chunk = self.storage.chunks().find(handle)?;
         if (chunk.primary, chunk.epoch) == (store, epoch) && chunk.code().is_none() {
             Ok(then())
         } else {
-            self.config_for_store(handle).map(Decision::Answer)
+            self.storage.config_for_store(handle).map(Decision::Answer)
         }
     }
 }

@@ -5,10 +5,11 @@
 //! - `trash_may_free` and `trash_may_free_more` are upper bounds that read no chunk, because a request waits
 //!   for them. They only decide whether a writer is refused at once.
 
-use crate::namespace::trash::{Trash, TrashKey};
+use super::Contents;
+use crate::ChunkStores;
+use crate::state::namespace::trash::{Trash, TrashKey};
 use crate::tree::Tree;
 use crate::tree::names::Dentry;
-use crate::{ChunkStores, Metadata};
 use common::{FileId, StoreId};
 use std::collections::BTreeMap;
 
@@ -48,15 +49,19 @@ impl TrashWalk {
 
 /// Sets deleted files off against the excess of the crowded stores, in a bounded number of steps.
 pub(super) struct SearchRound<'a> {
-    state: &'a Metadata,
+    contents: Contents<'a>,
     /// The bytes that each crowded store still has to free.
     excess_bytes: BTreeMap<StoreId, u64>,
     steps_left: usize,
 }
 
 impl<'a> SearchRound<'a> {
-    pub(super) fn new(state: &'a Metadata) -> SearchRound<'a> {
-        SearchRound { state, excess_bytes: state.stores.crowded().collect(), steps_left: ROUND_STEPS }
+    pub(super) fn new(contents: Contents<'a>) -> SearchRound<'a> {
+        SearchRound {
+            contents,
+            excess_bytes: contents.storage.stores().crowded().collect(),
+            steps_left: ROUND_STEPS,
+        }
     }
 
     /// The stores that would still be crowded without the files that have been counted.
@@ -79,15 +84,25 @@ impl<'a> SearchRound<'a> {
     /// Subtracts the deleted data that exceeds the trash limits of quotas. That data is purged once open
     /// files are reported, and must not cost other tenants their trash meanwhile.
     pub(super) fn count_trash_over_quota(&mut self) {
-        let state = self.state;
-        let mut beyond = state.trash.quotas().flat_map(|quota| state.trash_over_quota(quota, u64::MAX));
+        let contents = self.contents;
+        let mut beyond = contents
+            .namespace
+            .trash()
+            .quotas()
+            .flat_map(|quota| contents.namespace.trash_over_quota(quota, u64::MAX));
         while let Some(entry) = beyond.next().filter(|_| self.steps_left > 0) {
             self.search(entry, None);
         }
-        let is_charged =
-            |file: &FileId| state.ledger.charge(*file).is_some() && state.unnamed.can_be_named(*file);
-        let mut replaced =
-            state.unnamed.unrenewed_orphans(state.clock_ns).take(ROUND_STEPS).filter(is_charged);
+        let is_charged = |file: &FileId| {
+            contents.namespace.ledger().charge(*file).is_some()
+                && contents.namespace.unnamed().can_be_named(*file)
+        };
+        let mut replaced = contents
+            .namespace
+            .unnamed()
+            .unrenewed_orphans(contents.step.clock_ns)
+            .take(ROUND_STEPS)
+            .filter(is_charged);
         while let Some(file) = replaced.next().filter(|_| self.steps_left > 0) {
             self.count_freed_bytes(file);
         }
@@ -100,9 +115,9 @@ impl<'a> SearchRound<'a> {
         entry: TrashKey,
         resumed: Option<TrashWalk>,
     ) -> (bool, Option<TrashWalk>) {
-        let tree = &self.state.tree;
+        let tree = self.contents.namespace.tree();
         self.steps_left = self.steps_left.saturating_sub(1);
-        if !tree.inodes().contains_key(&entry.1) || self.state.is_extra_link(entry) {
+        if !tree.inodes().contains_key(&entry.1) || self.contents.namespace.is_extra_link(entry) {
             return (false, None);
         }
         if !tree.is_directory(entry.1) {
@@ -130,7 +145,8 @@ impl<'a> SearchRound<'a> {
     /// Like `count_freed_bytes`, unless the file would stay: because it is open, or has a name that is not
     /// deleted.
     fn count_deleted_file(&mut self, file: FileId) -> bool {
-        let Metadata { tree, unnamed, .. } = self.state;
+        let tree = self.contents.namespace.tree();
+        let unnamed = self.contents.namespace.unnamed();
         let names = tree.link_count(file);
         self.steps_left = self.steps_left.saturating_sub(names.saturating_sub(1) as usize);
         let has_live_name = names > 1 && tree.parents(file).into_iter().any(|at| tree.is_live(at));
@@ -140,15 +156,15 @@ impl<'a> SearchRound<'a> {
     /// Subtracts what the deletion of a file frees on crowded stores. Returns whether it frees anything
     /// there.
     pub(super) fn count_freed_bytes(&mut self, file: FileId) -> bool {
-        let state = self.state;
-        let parts = state.tree.file(file).map_or(&[][..], |body| body.parts());
+        let contents = self.contents;
+        let parts = contents.namespace.tree().file(file).map_or(&[][..], |body| body.parts());
         self.steps_left = self.steps_left.saturating_sub(parts.len());
         let mut frees_space = false;
         for part in parts {
-            let Some(chunk) = state.chunks.get(&part.handle) else { continue };
-            let holders = state.chunks.holders(chunk);
+            let Some(chunk) = contents.storage.chunks().get(&part.handle) else { continue };
+            let holders = contents.storage.chunks().holders(chunk);
             if !holders.stores().iter().any(|store| self.excess_bytes.contains_key(store))
-                || state.snapshot_needs(part.handle)
+                || contents.snapshot_needs(part.handle)
             {
                 continue;
             }

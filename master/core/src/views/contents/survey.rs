@@ -1,10 +1,11 @@
 //! Finds the files below a directory that lack the policy which is asked of them, and the space that they
 //! would need. Pages follow the inode numbers, so that no rename hides a file between two pages.
 
+use super::Contents;
 use super::adoption::Adoption;
-use crate::stores::fullness::uncrowded_bytes;
+use crate::state::storage::stores::fullness::uncrowded_bytes;
 use crate::tree::{Tree, require_at};
-use crate::{Answer, Chunk, Metadata};
+use crate::{Answer, Chunk};
 use common::wire::path::inode_path;
 use common::wire::space::{Growth, PolicySurvey, ServerRoom, SurveyPage};
 use common::{Code, FileId, ServerId};
@@ -16,29 +17,25 @@ use std::collections::BTreeMap;
 /// # Errors
 /// The directory is deleted, or the proposed policy would be refused.
 pub fn survey_policies(
-    state: &Metadata,
+    contents: Contents,
     survey: &PolicySurvey,
     wall_ns: i64,
     steps_max: usize,
 ) -> Answer<SurveyPage> {
+    let tree = contents.namespace.tree();
     let path = inode_path(survey.directory);
-    let root = state.tree.directory_at(&path)?;
-    require_at(state.tree.is_live(root), Code::NotFound, &path)?;
-    let mut state = state.clone();
+    let root = tree.directory_at(&path)?;
+    require_at(tree.is_live(root), Code::NotFound, &path)?;
+    let mut namespace = contents.namespace.clone();
     if let Some(policy) = &survey.proposed {
-        state.set_policy(&path, policy)?;
+        namespace.set_policy(contents.step, contents.storage, &path, policy)?;
     }
-    let surveyor = Surveyor {
-        state: &state,
-        root,
-        wall_ns,
-        is_below: BTreeMap::new(),
-        labels: BTreeMap::new(),
-        steps: 0,
-    };
-    Ok(match inodes_of_small_tree(&state.tree, root, steps_max) {
+    let contents = Contents { namespace: &namespace, ..contents };
+    let surveyor =
+        Surveyor { contents, root, wall_ns, is_below: BTreeMap::new(), labels: BTreeMap::new(), steps: 0 };
+    Ok(match inodes_of_small_tree(tree, root, steps_max) {
         Some(all) => surveyor.page(steps_max, &mut all.into_iter().filter(|id| *id >= survey.from)),
-        None => surveyor.page(steps_max, &mut state.tree.inodes().iter_from(survey.from).map(|(id, _)| id)),
+        None => surveyor.page(steps_max, &mut tree.inodes().iter_from(survey.from).map(|(id, _)| id)),
     })
 }
 
@@ -67,7 +64,7 @@ fn inodes_of_small_tree(tree: &Tree, root: FileId, names_max: usize) -> Option<V
 
 /// Collects one page.
 struct Surveyor<'a> {
-    state: &'a Metadata,
+    contents: Contents<'a>,
     root: FileId,
     wall_ns: i64,
     /// Whether each directory that was met lies within `root`.
@@ -85,7 +82,8 @@ impl Surveyor<'_> {
                 break;
             }
             self.steps += 1;
-            let names = if self.state.tree.file(id).is_some() { self.names_below(id) } else { 0 };
+            let names =
+                if self.contents.namespace.tree().file(id).is_some() { self.names_below(id) } else { 0 };
             page.names += names;
             if names > 0 && self.examine(id) {
                 page.files.push(id);
@@ -97,7 +95,7 @@ impl Surveyor<'_> {
 
     /// How many names a file has below the surveyed directory.
     fn names_below(&mut self, file: FileId) -> u64 {
-        let tree = &self.state.tree;
+        let tree = self.contents.namespace.tree();
         let several = tree.links_by_dir(file);
         let single = [(tree.inodes()[&file].parent, 1)];
         self.steps += several.len();
@@ -109,22 +107,22 @@ impl Surveyor<'_> {
     /// Counts the space that the adoption of a file needs, and returns whether it would change anything. The
     /// stamp alone cannot tell, since an interrupted adoption has left later chunks as they were.
     fn examine(&mut self, file: FileId) -> bool {
-        let state = self.state;
-        let Some(adoption) = Adoption::of(state, file) else { return false };
-        let stamp = state.stamp_of(&state.tree, file);
+        let contents = self.contents;
+        let Some(adoption) = Adoption::of(contents, file) else { return false };
+        let stamp = contents.namespace.stamp_of(contents.namespace.tree(), file);
         let mut differs = *stamp != adoption.stamp;
-        for handle in state.handles_of(file) {
+        for handle in contents.namespace.handles_of(file) {
             self.steps += 1;
-            let chunk = &state.chunks[&handle];
-            let before = state.wished_replicas(handle);
-            let after = adoption.replicas_of(state, handle);
+            let chunk = &contents.storage.chunks()[&handle];
+            let before = contents.storage.wished_replicas(handle);
+            let after = adoption.replicas_of(contents.storage, handle);
             differs |= after != before;
             if chunk.code().is_none() && (after > before || stamp.label != adoption.stamp.label) {
                 let own = adoption.stamp.label.as_deref().unwrap_or("");
-                let label = state.cold_label(handle, chunk, self.wall_ns).unwrap_or(own);
+                let label = contents.cold_label(handle, chunk, self.wall_ns).unwrap_or(own);
                 let demand =
-                    self.labels.entry(label.into()).or_insert_with(|| LabelDemand::new(state, label));
-                demand.add(state, label, chunk, after.into());
+                    self.labels.entry(label.into()).or_insert_with(|| LabelDemand::new(contents, label));
+                demand.add(contents, label, chunk, after.into());
             }
         }
         differs
@@ -143,9 +141,14 @@ struct LabelDemand {
 }
 
 impl LabelDemand {
-    fn new(state: &Metadata, label: &str) -> LabelDemand {
+    fn new(contents: Contents, label: &str) -> LabelDemand {
         let mut demand = LabelDemand::default();
-        for (_, store) in state.stores.in_use().filter(|(id, _)| state.stores.is_in_label(*id, label)) {
+        for (_, store) in contents
+            .storage
+            .stores()
+            .in_use()
+            .filter(|(id, _)| contents.storage.stores().is_in_label(*id, label))
+        {
             let free = uncrowded_bytes(store.register.capacity).saturating_sub(store.register.used);
             let sum = demand.free_bytes.entry(store.server).or_default();
             *sum = sum.saturating_add(free);
@@ -153,10 +156,15 @@ impl LabelDemand {
         demand
     }
 
-    fn add(&mut self, state: &Metadata, label: &str, chunk: &Chunk, replicas: usize) {
-        let within =
-            state.chunks.holders(chunk).replicas().iter().filter(|id| state.stores.is_in_label(**id, label));
-        let holders: Vec<ServerId> = within.filter_map(|id| Some(state.stores.get(id)?.server)).collect();
+    fn add(&mut self, contents: Contents, label: &str, chunk: &Chunk, replicas: usize) {
+        let storage = contents.storage;
+        let within = storage
+            .chunks()
+            .holders(chunk)
+            .replicas()
+            .iter()
+            .filter(|id| storage.stores().is_in_label(**id, label));
+        let holders: Vec<ServerId> = within.filter_map(|id| Some(storage.stores().get(id)?.server)).collect();
         let lacking = replicas.min(self.free_bytes.len()).saturating_sub(holders.len());
         if lacking > 0 {
             self.needed_bytes += chunk.length * lacking as u64;

@@ -14,44 +14,13 @@
 //! It can still overwrite and truncate files, also those in the trash, since programs use files that they
 //! have deleted.
 
-use super::{Access, refuse};
-use crate::small_map::SmallMap;
-use crate::{Answer, ClientScope, Metadata};
+use super::Limits;
+use crate::state::access::refuse;
+use crate::{Answer, ClientScope};
 use common::wire::client_master::{Mutation, NameChange};
 use common::wire::objects::{Source, UPLOADS};
 use common::wire::path::Route;
-use common::{ClientNumber, Code, FileId};
-
-/// The clients that were added with `--keep-history`, and cannot destroy snapshots or the trash.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct HistoryKeepers {
-    clients: SmallMap<ClientNumber, ()>,
-    /// Whether a change by one of `clients` is being applied. False between log entries.
-    is_change_by_keeper: bool,
-}
-
-impl HistoryKeepers {
-    pub fn all(&self) -> &SmallMap<ClientNumber, ()> {
-        &self.clients
-    }
-
-    pub fn contains(&self, client: ClientNumber) -> bool {
-        self.clients.contains_key(&client)
-    }
-
-    pub fn add(&mut self, client: ClientNumber) {
-        self.clients.insert(client, ());
-    }
-
-    pub fn remove(&mut self, client: ClientNumber) {
-        self.clients.remove(&client);
-    }
-
-    /// Whether the change that is being applied must use the trash.
-    pub fn is_change_by_keeper(&self) -> bool {
-        self.is_change_by_keeper
-    }
-}
+use common::{Code, FileId};
 
 /// The ways in which a name could be deleted permanently, bypassing the trash.
 #[derive(Clone, Copy)]
@@ -69,25 +38,12 @@ impl DeletionRisk {
         DeletionRisk { has_no_trash: false, is_below_no_trash: true, is_in_uploads: false };
 }
 
-impl Access {
-    pub fn history_keepers(&self) -> impl Iterator<Item = ClientNumber> {
-        self.history_keepers.all().keys().copied()
-    }
-}
-
-impl Metadata {
-    /// Applies a change. With `must_keep`, the change deletes nothing for good.
-    pub(crate) fn keeping_history<T>(&mut self, must_keep: bool, change: impl FnOnce(&mut Self) -> T) -> T {
-        self.access.history_keepers.is_change_by_keeper = must_keep;
-        let done = change(self);
-        self.access.history_keepers.is_change_by_keeper = false;
-        done
-    }
-
+impl Limits<'_> {
     /// Refuses a change by which a `--keep-history` client would destroy snapshots or trash, directly or
     /// through other clients.
-    pub(super) fn guard_history(&self, by: &ClientScope, mutation: &Mutation) -> Answer<()> {
-        if !self.access.history_keepers.contains(by.client) {
+    pub(super) fn guard_history(self, by: &ClientScope, mutation: &Mutation) -> Answer<()> {
+        let tree = self.namespace.tree();
+        if !self.access.keeps_history(by.client) {
             return Ok(());
         }
         let cannot = |what: &str, remedy: &str| {
@@ -110,9 +66,9 @@ impl Metadata {
         };
         let at = |path: &[u8]| self.deletion_risk(by, path);
         let has_snapshots = |path: &[u8]| {
-            let id = self.tree.resolve(path).ok();
-            let directory = id.filter(|id| self.tree.is_directory(*id) && self.is_within(by.root, *id));
-            directory.is_some_and(|id| self.refuse_with_snapshots(id, path).is_err())
+            let id = tree.resolve(path).ok();
+            let directory = id.filter(|id| tree.is_directory(*id) && self.trees().is_within(by.root, *id));
+            directory.is_some_and(|id| self.trees().refuse_with_snapshots(id, path).is_err())
         };
         let renames = |from: &[u8], to: &[u8]| {
             if has_snapshots(from) {
@@ -128,7 +84,7 @@ impl Metadata {
             Mutation::EmptyTrash { .. } => cannot("empty the trash", others),
             // A file with neither a name nor a trash entry needs no protection.
             Mutation::Link { from, .. }
-                if self.tree.resolve(from).is_ok_and(|file| self.unnamed.can_be_named(file)) =>
+                if tree.resolve(from).is_ok_and(|file| self.namespace.unnamed().can_be_named(file)) =>
             {
                 Ok(())
             }
@@ -157,18 +113,19 @@ impl Metadata {
 
     /// How the last name of a path, existing or not, could be deleted permanently. `None` if the path is
     /// invalid or leaves the client's directory, for which the change is refused anyway.
-    fn deletion_risk(&self, by: &ClientScope, path: &[u8]) -> Option<DeletionRisk> {
+    fn deletion_risk(self, by: &ClientScope, path: &[u8]) -> Option<DeletionRisk> {
+        let tree = self.namespace.tree();
         let Route { from, names } = Route::of(path).ok()?;
         let directories = &names[..names.len().saturating_sub(1)];
-        let found = directories.iter().try_fold(from, |at, name| self.tree.child(at, name).ok_or(at));
+        let found = directories.iter().try_fold(from, |at, name| tree.child(at, name).ok_or(at));
         let (Ok(deepest) | Err(deepest)) = found;
         let uploads = UPLOADS.as_bytes();
-        let is_uploads = |(child, parent): (FileId, FileId)| self.tree.child(parent, uploads) == Some(child);
-        let mut upwards = self.tree.upwards(deepest).zip(self.tree.ancestors(deepest));
-        let is_off = |at: FileId| self.tree.policies().get(&at).is_some_and(|own| own.trash == Some(false));
-        self.is_within(by.root, deepest).then(|| DeletionRisk {
-            has_no_trash: self.tree.policy_of(deepest).trash == Some(false),
-            is_below_no_trash: is_off(deepest) || self.tree.ancestors(deepest).any(is_off),
+        let is_uploads = |(child, parent): (FileId, FileId)| tree.child(parent, uploads) == Some(child);
+        let mut upwards = tree.upwards(deepest).zip(tree.ancestors(deepest));
+        let is_off = |at: FileId| tree.policies().get(&at).is_some_and(|own| own.trash == Some(false));
+        self.trees().is_within(by.root, deepest).then(|| DeletionRisk {
+            has_no_trash: tree.policy_of(deepest).trash == Some(false),
+            is_below_no_trash: is_off(deepest) || tree.ancestors(deepest).any(is_off),
             is_in_uploads: names.contains(&uploads) || upwards.any(is_uploads),
         })
     }

@@ -1,13 +1,14 @@
 //! Checks the conditions of changes.
 
-use crate::{Answer, ClientScope, LogCommand, Metadata, require};
+use super::Lookup;
+use crate::{Answer, ClientScope, LogCommand, require};
 use common::wire::client_master::{AssumedRights, Condition, Conditional, EpochDigest, Mutation};
 use common::{Code, Mutant, Refusal};
 
-impl Metadata {
+impl Lookup<'_> {
     /// Refuses a change whose condition does not hold at this entry of the log.
     pub(crate) fn check_condition(
-        &self,
+        self,
         entry: &LogCommand,
         by: Option<&ClientScope>,
         mutation: &Mutation,
@@ -27,14 +28,14 @@ impl Metadata {
             }
             Condition::Holder(holder) => {
                 if !Mutant::HolderIgnored.on() {
-                    self.locks.require_holder(holder)?;
+                    self.sharing.locks().require_holder(holder)?;
                 }
                 self.check_condition(entry, by, change)
             }
             // A limited client must learn nothing about inodes outside its directory.
             Condition::Rights(AssumedRights { file, owner, mode })
-                if self.tree.inodes().contains_key(&file)
-                    && by.is_none_or(|by| self.is_within(by.root, file)) =>
+                if self.namespace.tree().inodes().contains_key(&file)
+                    && by.is_none_or(|by| self.trees().is_within(by.root, file)) =>
             {
                 let present = self.attr(file);
                 require(owner.is_none_or(|owner| owner == present.uid), Code::NotYours, file)?;
@@ -49,7 +50,7 @@ impl Metadata {
     }
 
     /// The digest of the chunks from which a change removes data. `None` if it names no file.
-    fn epochs_of_affected_chunks(&self, change: &Mutation) -> Option<EpochDigest> {
+    fn epochs_of_affected_chunks(self, change: &Mutation) -> Option<EpochDigest> {
         let (Mutation::Truncate { file, .. } | Mutation::Empty { file, .. } | Mutation::Punch { file, .. }) =
             change
         else {
@@ -57,10 +58,10 @@ impl Metadata {
         };
         let loses_data = change.removes_data_from();
         let mut end = 0;
-        let affected = self.tree.file(*file)?.parts().iter().filter(|part| {
+        let affected = self.namespace.tree().file(*file)?.parts().iter().filter(|part| {
             end += part.length;
             loses_data(part.handle, end)
         });
-        Some(affected.map(|part| (part.handle, self.chunks[&part.handle].epoch)).collect())
+        Some(affected.map(|part| (part.handle, self.storage.chunks()[&part.handle].epoch)).collect())
     }
 }

@@ -1,9 +1,10 @@
 //! Space usage as `cairn df --accounts` shows it. The cluster's totals scan the whole trash, so call this on
 //! a clone of the state.
 
-use crate::namespace::unnamed::UnnamedReason;
+use super::Trees;
+use crate::state::namespace::unnamed::UnnamedReason;
 use crate::tree::inode::NO_PARENT;
-use crate::{ClientScope, Metadata, ROOT};
+use crate::{ClientScope, Namespace, ROOT};
 use common::FileId;
 use common::limits::{LIST_PAGE_MAX, ORPHAN_UNEXTENDED_FULL_MS};
 use common::wire::client_master::QuotaItem;
@@ -15,10 +16,10 @@ use std::collections::BTreeMap;
 struct SubtreeBytes(BTreeMap<FileId, u128>);
 
 impl SubtreeBytes {
-    fn new(state: &Metadata, amounts: impl Iterator<Item = (FileId, u128)>) -> SubtreeBytes {
+    fn new(namespace: &Namespace, amounts: impl Iterator<Item = (FileId, u128)>) -> SubtreeBytes {
         let mut below = SubtreeBytes::default();
         for (directory, bytes) in amounts {
-            state.tree.upwards(directory).for_each(|at| *below.0.entry(at).or_default() += bytes);
+            namespace.tree().upwards(directory).for_each(|at| *below.0.entry(at).or_default() += bytes);
         }
         below
     }
@@ -35,33 +36,46 @@ struct UnnamedBytes {
     deleted: u128,
 }
 
-impl Metadata {
+impl Trees<'_> {
     /// Answers `MasterRequest::Accounts` at this log time. `by` is the client if it is limited to a
     /// directory.
-    pub fn accounts(&self, by: Option<&ClientScope>, after: FileId, limit: u32, now_ns: u64) -> AccountsPage {
-        let buckets = self.tree.uploads().after(NO_PARENT).filter(|bucket| !self.is_in_uploads(*bucket));
+    pub fn accounts(self, by: Option<&ClientScope>, after: FileId, limit: u32, now_ns: u64) -> AccountsPage {
+        let buckets = self
+            .namespace
+            .tree()
+            .uploads()
+            .after(NO_PARENT)
+            .filter(|bucket| !self.namespace.is_in_uploads(*bucket));
         let parts = |bucket| {
-            self.uploads_in(bucket, usize::MAX).map(|(upload, _)| self.quota_cost(upload).bytes).sum()
+            self.namespace
+                .uploads_in(bucket, usize::MAX)
+                .map(|(upload, _)| self.namespace.quota_cost(self.step, upload).bytes)
+                .sum()
         };
-        let uploads = SubtreeBytes::new(self, buckets.map(|bucket| (bucket, parts(bucket))));
+        let uploads = SubtreeBytes::new(self.namespace, buckets.map(|bucket| (bucket, parts(bucket))));
         // Hide snapshot usage from limited clients: it also depends on files that have left their directory.
-        let kept = self.snapshots.values().filter(|_| by.is_none());
+        let kept = self.history.snapshots().values().filter(|_| by.is_none());
         let snapshots = SubtreeBytes::new(
-            self,
+            self.namespace,
             kept.map(|snapshot| (snapshot.head.root, snapshot.head.kept_bytes.into())),
         );
         let accounts = |directory: FileId, nameless: UnnamedBytes| {
             let short = |bytes: u128| u64::try_from(bytes).unwrap_or(u64::MAX);
             Accounts {
                 unfinished_puts: short(nameless.unfinished + uploads.of(directory)),
-                files: short(self.usage_below(directory).bytes.saturating_sub(uploads.of(directory))),
+                files: short(
+                    self.namespace
+                        .usage_below(self.step, directory)
+                        .bytes
+                        .saturating_sub(uploads.of(directory)),
+                ),
                 open_deleted: short(nameless.open),
                 trash: short(nameless.deleted),
                 snapshots: short(snapshots.of(directory)),
             }
         };
         let of_quota = |QuotaItem { directory, path, usage }| {
-            let sums = self.ledger.sums(directory);
+            let sums = self.namespace.ledger().sums(directory);
             let nameless = UnnamedBytes {
                 unfinished: (sums.active_puts + sums.silent_puts).bytes,
                 open: sums.open_files.bytes,
@@ -78,23 +92,26 @@ impl Metadata {
     }
 
     /// Adds up all unnamed and deleted files, whether a quota applies or not.
-    fn all_unnamed_bytes(&self, now_ns: u64) -> UnnamedBytes {
+    fn all_unnamed_bytes(self, now_ns: u64) -> UnnamedBytes {
+        let tree = self.namespace.tree();
         let reported_ns = now_ns.saturating_sub(ORPHAN_UNEXTENDED_FULL_MS * 1_000_000);
-        let is_top = |id: &FileId| self.tree.inodes().get(id).is_some_and(|inode| inode.parent == NO_PARENT);
-        let trashed = self.trash.files().filter(|id| is_top(id) && !self.unnamed.contains(*id));
+        let is_top = |id: &FileId| tree.inodes().get(id).is_some_and(|inode| inode.parent == NO_PARENT);
+        let trashed =
+            self.namespace.trash().files().filter(|id| is_top(id) && !self.namespace.unnamed().contains(*id));
         let mut all = UnnamedBytes {
-            deleted: trashed.map(|id| self.quota_cost(id).bytes).sum(),
+            deleted: trashed.map(|id| self.namespace.quota_cost(self.step, id).bytes).sum(),
             ..UnnamedBytes::default()
         };
-        for (id, (at_ns, why)) in self.unnamed.iter().filter(|(id, _)| self.tree.inodes().contains_key(id)) {
-            let bytes = self.quota_cost(id).bytes;
+        for (id, (at_ns, why)) in
+            self.namespace.unnamed().iter().filter(|(id, _)| tree.inodes().contains_key(id))
+        {
+            let bytes = self.namespace.quota_cost(self.step, id).bytes;
             if matches!(why, UnnamedReason::Upload | UnnamedReason::Put) {
-                all.unfinished += bytes.max(self.ledger.booking(id).other_files.totals().bytes);
+                all.unfinished += bytes.max(self.namespace.ledger().booking(id).other_files.totals().bytes);
                 continue;
             }
             all.deleted += if is_top(&id) { bytes } else { 0 };
-            let is_open =
-                *at_ns >= reported_ns && self.tree.file(id).is_some() && self.tree.top_ancestor(id) != ROOT;
+            let is_open = *at_ns >= reported_ns && tree.file(id).is_some() && tree.top_ancestor(id) != ROOT;
             all.open += if is_open { bytes } else { 0 };
         }
         UnnamedBytes { deleted: all.deleted.saturating_sub(all.open), ..all }

@@ -28,7 +28,8 @@ impl Holder {
         for path in ["/home/a/below/file", "/home/b/file", "/out/file"] {
             assert_eq!(code(&d.mutate(create(path, false))), None);
         }
-        let rights = Rights { root: d.state.stat(b"/home").unwrap().file, write: true, admin: false };
+        let rights =
+            Rights { root: d.state.lookup().stat(b"/home").unwrap().file, write: true, admin: false };
         let Principal::Client(client) =
             admitted(&tell(&mut d, admit(40, Role::Client { rights, ms: None }, None)))
         else {
@@ -43,7 +44,7 @@ impl Holder {
     }
 
     fn id(&self, path: &str) -> FileId {
-        self.d.state.stat(path.as_bytes()).unwrap().file
+        self.d.state.lookup().stat(path.as_bytes()).unwrap().file
     }
 
     fn place(&self, directory: &str, name: &str) -> Place {
@@ -125,8 +126,8 @@ fn a_batch_that_names_a_file_of_others_changes_nothing() {
             _ => ChangeKind::Rename { from: h.place("/out", "file"), to: place },
         };
         assert_eq!(code(&h.batch(kind)), Some(Code::ClientEnded), "case {case}");
-        assert!(h.d.state.stat(b"/home/b/stolen").is_err());
-        assert_eq!(h.d.state.stat(&wire::path::inode_path(attr.file)), Ok(attr));
+        assert!(h.d.state.lookup().stat(b"/home/b/stolen").is_err());
+        assert_eq!(h.d.state.lookup().stat(&wire::path::inode_path(attr.file)), Ok(attr));
     }
 }
 
@@ -136,7 +137,7 @@ fn a_directory_leaves_the_limit_only_after_all_below_it_are_returned() {
     assert_eq!(h.delegate("/home/a/below"), None);
     let rename = Mutation::Rename { from: "/home/a".into(), to: "/out/a".into(), replace: false };
     assert_eq!(
-        h.d.state.mutation_conflict(Requester::Other, &rename).map(|conflict| conflict.holder),
+        h.d.state.conflicts().mutation_conflict(Requester::Other, &rename).map(|conflict| conflict.holder),
         Some(HOLDER)
     );
 }
@@ -146,7 +147,7 @@ fn a_move_above_the_limit_recalls_nothing_below_it() {
     let mut h = Holder::new();
     assert_eq!(h.delegate("/home/a/below"), None);
     let rename = Mutation::Rename { from: "/home".into(), to: "/out/home".into(), replace: false };
-    assert!(h.d.state.mutation_conflict(Requester::Other, &rename).is_none());
+    assert!(h.d.state.conflicts().mutation_conflict(Requester::Other, &rename).is_none());
 }
 
 #[test]

@@ -83,7 +83,7 @@ fn whatever_it_deletes_or_replaces_can_be_restored() {
     ] {
         for is_keeper in [true, false] {
             let (mut d, client) = world();
-            let before = d.state.stat(path.as_bytes()).unwrap().file;
+            let before = d.state.lookup().stat(path.as_bytes()).unwrap().file;
             // An earlier change of the client has no effect on those of others.
             assert_eq!(code(&d.mutate_for(client, create("/new", false))), None);
             let done =
@@ -97,7 +97,10 @@ fn whatever_it_deletes_or_replaces_can_be_restored() {
             let restore = Mutation::Undelete { path: path.into(), to: "/restored".into() };
             let refusal = code(&d.mutate_for(client, restore));
             assert_eq!(refusal, (!is_keeper).then_some(Code::NotInTrash), "{change:?}");
-            assert_eq!(d.state.stat(b"/restored").ok().map(|attr| attr.file), is_keeper.then_some(before));
+            assert_eq!(
+                d.state.lookup().stat(b"/restored").ok().map(|attr| attr.file),
+                is_keeper.then_some(before)
+            );
         }
     }
 }
@@ -109,7 +112,7 @@ fn it_can_neither_destroy_history_nor_have_others_do_so() {
     let name = b"s".to_vec();
     assert_eq!(code(&d.mutate(Mutation::Snapshot { path: path.clone(), name: name.clone() })), None);
     assert_eq!(code(&d.mutate(unlink("/data/b"))), None);
-    let inode = |path: &str| d.state.stat(path.as_bytes()).unwrap().file;
+    let inode = |path: &str| d.state.lookup().stat(path.as_bytes()).unwrap().file;
     let file = inode("/data/a");
     let upload = inode(&format!("/data/{UPLOADS}/u"));
     for change in [
@@ -150,7 +153,7 @@ fn it_stays_limited_until_it_is_removed() {
     let (mut d, client) = world();
     let who = Principal::Client(client);
     for state in [d.reread(), d.state.clone().without_secrets()] {
-        assert_eq!(state.limits_of(&member(who, KEY)).map(|by| by.root), Some(FileId::ROOT));
+        assert_eq!(state.access().limits_of(&member(who, KEY)).map(|by| by.root), Some(FileId::ROOT));
         assert!(state.access().list_for_stores().clients.contains(&(client, StoreRight::Capability)));
         assert!(state.access().needs_secret(u64::MAX));
     }

@@ -39,11 +39,13 @@ fn file(d: &mut Driver, path: &str) -> FileId {
 }
 
 fn id(d: &Driver, path: &str) -> FileId {
-    d.state.stat(path.as_bytes()).unwrap_or_else(|e| panic!("{path}: {e}")).file
+    d.state.lookup().stat(path.as_bytes()).unwrap_or_else(|e| panic!("{path}: {e}")).file
 }
 
 fn chunk(d: &Driver, file: FileId) -> ChunkHandle {
-    let Ok(MasterReply::Layout { chunks, .. }) = d.state.layout(file, 0, 10) else { panic!("{file}") };
+    let Ok(MasterReply::Layout { chunks, .. }) = d.state.contents().layout(file, 0, 10) else {
+        panic!("{file}")
+    };
     chunks[0].config.handle
 }
 
@@ -141,7 +143,8 @@ fn requests_reach_only_what_lies_within_the_root() {
         }),
     ];
     for (refused, make) in by_place {
-        let judge = |place| d.state.limit_request(&by, &mut make(place)).map_err(|refusal| refusal.code);
+        let judge =
+            |place| d.state.limits().limit_request(&by, &mut make(place)).map_err(|refusal| refusal.code);
         assert_eq!(judge(&inside), Ok(()), "{:?}", make(&inside));
         for place in [&outside, &gone] {
             assert_eq!(judge(place), Err(refused), "{:?}", make(place));
@@ -179,7 +182,7 @@ fn requests_reach_only_what_lies_within_the_root() {
         access(AccessRequest::Certify),
     ];
     for mut request in free {
-        assert_eq!(d.state.limit_request(&by, &mut request), Ok(()), "{request:?}");
+        assert_eq!(d.state.limits().limit_request(&by, &mut request), Ok(()), "{request:?}");
     }
     let refused = [
         MasterRequest::AddMaster { id: 2, addr: String::new() },
@@ -217,7 +220,8 @@ fn requests_reach_only_what_lies_within_the_root() {
         access(AccessRequest::PlainCallers),
     ];
     for request in refused {
-        let judged = d.state.limit_request(&by, &mut request.clone()).map_err(|refusal| refusal.code);
+        let judged =
+            d.state.limits().limit_request(&by, &mut request.clone()).map_err(|refusal| refusal.code);
         assert_eq!(judged, Err(Code::NoRight), "{request:?}");
         assert_eq!(query(&d, &by, request), Err(Code::NoRight));
     }
@@ -349,7 +353,7 @@ fn changes_reach_only_what_lies_within_the_root() {
     for mutation in refused {
         let mut request =
             MasterRequest::Mutate { request: RequestId::default(), lowest: 1, mutation: mutation.clone() };
-        let judged = d.state.limit_request(&by, &mut request).map_err(|refusal| refusal.code);
+        let judged = d.state.limits().limit_request(&by, &mut request).map_err(|refusal| refusal.code);
         assert_eq!(judged, Err(Code::NoRight), "{mutation:?}");
         assert_eq!(code(&d.mutate_for(by.client, mutation)), Some(Code::NoRight));
     }
@@ -364,15 +368,15 @@ fn lists_of_files_lose_what_lies_outside() {
     let (mut d, by) = world();
     let inside = Place::of(&d, "/x");
     let outside = Place::of(&d, "/out");
-    let length = |d: &Driver, place: &Place| d.state.attr(place.file).length;
+    let length = |d: &Driver, place: &Place| d.state.lookup().attr(place.file).length;
     let report = |file: FileId, chunk| WriteReport { file, open: Some((chunk, 50)), mtime_ns: Some(9) };
     // The chunk is set, whatever file the report names.
     let files = vec![report(outside.file, outside.chunk), report(inside.file, outside.chunk)];
     let left_out = MasterReply::Orphans(vec![outside.file]);
     assert_eq!(d.mutate_for(by.client, Mutation::ReportWrites { files }), left_out);
     assert_eq!((length(&d, &inside), length(&d, &outside)), (0, 0));
-    assert_eq!(d.state.attr(outside.file).mtime_ns, 5);
-    assert_eq!(d.state.attr(inside.file).mtime_ns, 9);
+    assert_eq!(d.state.lookup().attr(outside.file).mtime_ns, 5);
+    assert_eq!(d.state.lookup().attr(inside.file).mtime_ns, 9);
     // One file that has moved out does not cost the others their lengths.
     let files = vec![report(outside.file, outside.chunk), report(inside.file, inside.chunk)];
     d.mutate_for(by.client, Mutation::ReportWrites { files });
@@ -405,7 +409,7 @@ fn paths_from_the_top_lead_through_the_root() {
     let root = by.root;
     let judged = |path: &str| {
         let mut request = MasterRequest::Stat { path: path.into() };
-        d.state.limit_request(&by, &mut request).map_err(|refusal| {
+        d.state.limits().limit_request(&by, &mut request).map_err(|refusal| {
             let names = if refusal.code == Code::BadName { refusal.about.clone() } else { path.into() };
             assert_eq!(refusal.about, names);
             refusal.code
@@ -488,7 +492,7 @@ fn a_rename_takes_effect_for_the_next_request() {
 fn a_removed_client_may_do_nothing_any_more() {
     let (mut d, by) = world();
     let peer = |n| PeerIdentity::Member { who: Principal::Client(by.client), key: PublicKey([n; 32]) };
-    assert_eq!(d.state.limits_of(&peer(1)), Some(by));
+    assert_eq!(d.state.access().limits_of(&peer(1)), Some(by));
     let reader = Rights { root: by.root, write: false, admin: false };
     let reader = admit(&mut d, 2, reader, Some(1000)).unwrap();
     assert_eq!(code(&d.mutate_for(reader, unlink("/x/a"))), Some(Code::NoRight), "it may only read");
@@ -499,7 +503,7 @@ fn a_removed_client_may_do_nothing_any_more() {
     access(&mut d, AccessCommand::Remove { who: Principal::Client(by.client) });
     assert_eq!(code(&d.mutate_for(by.client, unlink("/x/a"))), Some(Code::CredentialRemoved));
     // A master that asks too late must not take it for a client without limits.
-    for limits in [d.state.limits_of(&peer(1)), d.state.limits_of(&peer(9))] {
+    for limits in [d.state.access().limits_of(&peer(1)), d.state.access().limits_of(&peer(9))] {
         let limits = limits.expect("it has limits");
         assert_eq!(query(&d, &limits, MasterRequest::Stat { path: "/x".into() }), Err(Code::NoRight));
         assert_eq!(query(&d, &limits, MasterRequest::Stat { path: "/".into() }), Err(Code::NoRight));
@@ -525,7 +529,7 @@ fn only_a_live_directory_can_be_a_root() {
     assert_eq!(admit(&mut d, 3, rights(dir), None), Err(Code::NotADirectory), "it lies in the trash");
     let whole = admit(&mut d, 4, Rights { root: FileId::ROOT, write: true, admin: false }, None).unwrap();
     let peer = PeerIdentity::Member { who: Principal::Client(whole), key: PublicKey([4; 32]) };
-    assert_eq!(d.state.limits_of(&peer), None);
+    assert_eq!(d.state.access().limits_of(&peer), None);
     assert_eq!(code(&d.mutate_for(whole, unlink("/x/a"))), Some(Code::NoRight), "it has no limits");
 }
 
@@ -650,7 +654,7 @@ fn the_trash_shows_a_deleted_hard_link_only_if_it_was_within_the_root() {
 }
 
 fn fork(d: &mut Driver, handle: ChunkHandle) -> ChunkHandle {
-    let epoch = d.state.config(handle).unwrap().epoch;
+    let epoch = d.state.storage().config(handle).unwrap().epoch;
     let Reply::Store(StoreReply::Fork { to: Some(to), .. }) = d.apply(Command::Fork { handle, epoch }) else {
         panic!("no fork is due")
     };
@@ -680,7 +684,10 @@ fn snapshots_show_only_their_own_directory() {
     let layout = |file| MasterRequest::Layout { file, from: 0, limit: 1 };
     let config = |handle, snapshot| MasterRequest::Config { handle, snapshot };
     let silent = |d: &Driver, handle| {
-        d.state.limit_request(&by, &mut MasterRequest::PrimarySilent { handle, epoch: Epoch(1) }).is_ok()
+        d.state
+            .limits()
+            .limit_request(&by, &mut MasterRequest::PrimarySilent { handle, epoch: Epoch(1) })
+            .is_ok()
     };
     assert!(query(&d, &by, MasterRequest::Stat { path: "/x/.snapshot/s/a".into() }).is_ok());
     assert!(query(&d, &by, layout(inside.file.in_snapshot(of_x))).is_ok());
@@ -719,7 +726,7 @@ fn snapshots_show_only_their_own_directory() {
         assert_eq!(code(&d.mutate_for(by.client, report)), Some(Code::NoSuchChunk));
     }
     // A chunk that the file got after the snapshot is not in it.
-    let epoch = d.state.config(inside.chunk).unwrap().epoch;
+    let epoch = d.state.storage().config(inside.chunk).unwrap().epoch;
     let index = 1;
     d.apply(Command::Seal { handle: inside.chunk, epoch, length: 4 });
     let add = Mutation::AddChunk { file: inside.file, index, declare: None, near: String::new() };
@@ -742,7 +749,7 @@ fn a_client_cannot_shorten_what_a_snapshot_shows() {
     let inside = Place::of(&d, "/x");
     d.mutate(Mutation::ReportLength { handle: inside.chunk, length: 9 });
     snapshot(&mut d, "/x", "s");
-    let shown = |d: &Driver| d.state.stat(b"/x/.snapshot/s/a").unwrap().length;
+    let shown = |d: &Driver| d.state.lookup().stat(b"/x/.snapshot/s/a").unwrap().length;
     let near = String::new();
     let add = Mutation::AddChunk { file: inside.file, index: 1, declare: Some(0), near };
     assert_eq!(code(&d.mutate_for(by.client, add)), Some(Code::WrongChunkIndex));
@@ -777,6 +784,7 @@ fn a_removed_directory_leaves_the_root_when_it_gets_a_name_outside() {
     d.mutate(unlink("/x/d"));
     let leaves = |mutation| {
         d.state
+            .caches()
             .affected_entries(&mutation)
             .iter()
             .any(|place| (place.directory, place.kind) == (by.root, CacheEffect::MovedOut))
@@ -824,7 +832,7 @@ fn quotas_are_listed_in_pages_without_those_in_the_trash_or_outside_the_root() {
             let Some(last) = page.last() else { return paths };
             after = last.directory;
             for item in page {
-                assert_eq!(d.state.usage_of(&item.path), Ok(item.usage));
+                assert_eq!(d.state.trees().usage_of(&item.path), Ok(item.usage));
                 paths.push(String::from_utf8(item.path).unwrap());
             }
         }
@@ -886,14 +894,14 @@ fn a_limited_client_may_write_only_to_chunks_of_present_files_within() {
     let file = id(&d, "/x/a");
     let own = chunk(&d, file);
     let other = chunk(&d, id(&d, "/out/a"));
-    assert_eq!(d.state.may_write_chunk(&by, own), Some(true));
-    assert_eq!(d.state.may_write_chunk(&by, other), None);
+    assert_eq!(d.state.limits().may_write_chunk(&by, own), Some(true));
+    assert_eq!(d.state.limits().may_write_chunk(&by, other), None);
     d.mutate(Mutation::Snapshot { path: "/x".into(), name: "s".into() });
     d.mutate(rename("/x/a", "/out/b"));
-    let snapshot = d.state.last_snapshot();
+    let snapshot = d.state.history().last_snapshot();
     let seen = query(&d, &by, MasterRequest::Config { handle: own, snapshot });
     assert!(matches!(seen, Ok(MasterReply::Config(_))), "{seen:?}");
-    assert_eq!(d.state.may_write_chunk(&by, own), None, "the client sees it only in the snapshot");
+    assert_eq!(d.state.limits().may_write_chunk(&by, own), None, "the client sees it only in the snapshot");
 }
 
 #[test]

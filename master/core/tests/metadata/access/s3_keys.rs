@@ -22,7 +22,7 @@ fn world() -> Driver {
 }
 
 fn id(d: &Driver, path: &str) -> FileId {
-    d.state.stat(path.as_bytes()).unwrap().file
+    d.state.lookup().stat(path.as_bytes()).unwrap().file
 }
 
 fn new_key(name: &str, root: FileId) -> NewS3Key {
@@ -54,12 +54,12 @@ fn gateway(d: &mut Driver, n: u8, path: &str) -> PeerIdentity {
 }
 
 fn names(state: &Metadata, caller: &PeerIdentity) -> Result<Vec<String>, Code> {
-    let keys = state.s3_keys_for(caller, None, state.clock_ns()).map_err(|refusal| refusal.code)?;
+    let keys = state.callers().s3_keys_for(caller, None, state.clock_ns()).map_err(|refusal| refusal.code)?;
     Ok(keys.map(|key| key.name).collect())
 }
 
 fn rights(state: &Metadata, key: ClientNumber) -> Result<Rights, Code> {
-    state.rights_of_s3_key(key).map_err(|refusal| refusal.code)
+    state.keys().rights_of_s3_key(key).map_err(|refusal| refusal.code)
 }
 
 fn has_secret(bytes: &[u8]) -> bool {
@@ -131,13 +131,14 @@ fn only_a_gateway_gets_secrets_and_only_within_its_directory() {
     d.state = d.reread();
     assert_eq!(names(&d.state, &whole).unwrap(), ["all", "x", "d", "out"]);
     assert_eq!(names(&d.state, &limited).unwrap(), ["x", "d"]);
-    let next = d.state.s3_keys_for(&whole, Some(first), 0).unwrap().next().unwrap();
+    let next = d.state.callers().s3_keys_for(&whole, Some(first), 0).unwrap().next().unwrap();
     assert_eq!((next.id.as_str(), &next.secret.0[..]), ("ID-x", SECRET));
 
     d.mutate(Mutation::Rename { from: "/x/d".into(), to: "/out/d".into(), replace: false });
     assert_eq!(names(&d.state, &limited).unwrap(), ["x"]);
     let PeerIdentity::Member { who: who @ Principal::Client(number), .. } = limited else { panic!() };
-    let known: Vec<String> = d.state.s3_key_items(Some(number), None, 0).map(|item| item.name).collect();
+    let known: Vec<String> =
+        d.state.callers().s3_key_items(Some(number), None, 0).map(|item| item.name).collect();
     assert_eq!(known, ["x"]);
 
     tell(&mut d, AccessCommand::SetPermissive { on: true });

@@ -104,7 +104,7 @@ fn a_full_rack_leaves_the_space_of_the_others_and_stores_without_any_are_full() 
     let mut with = |capacity: u64, third_used: u64| {
         let stores = (1..=5).map(|id| (StoreId(id), capacity, if id == 3 { third_used } else { 0 }));
         d.apply(Command::Usage { stores: stores.collect() });
-        d.state.health().report(&without(&[]))
+        HealthCheck::new(&d.state).report(&without(&[]))
     };
     assert_eq!(with(100 * GIB, 50 * GIB).problems, []);
     let report = with(100 * GIB, 95 * GIB);

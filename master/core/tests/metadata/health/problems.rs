@@ -30,24 +30,24 @@ pub fn without(stores: &[(u32, u64)]) -> LeaderView {
 }
 
 pub fn codes(d: &Driver, view: &LeaderView) -> Vec<String> {
-    d.state.health().report(view).problems.into_iter().map(|problem| problem.code).collect()
+    HealthCheck::new(&d.state).report(view).problems.into_iter().map(|problem| problem.code).collect()
 }
 
 pub fn named(d: &Driver, view: &LeaderView, code: &str) -> Problem {
-    let report = d.state.health().report(view);
+    let report = HealthCheck::new(&d.state).report(view);
     let found = report.problems.iter().find(|problem| problem.code == code);
     found.unwrap_or_else(|| panic!("no {code}: {report:?}")).clone()
 }
 
 fn down(d: &mut Driver, store: StoreId) {
-    let session = d.state.store(store).expect("it exists").session().expect("it is up");
+    let session = d.state.storage().store(store).expect("it exists").session().expect("it is up");
     d.apply(Command::StoreDown { store, session });
 }
 
 #[test]
 fn a_healthy_cluster_has_no_problems() {
     let d = cluster();
-    let report = d.state.health().report(&without(&[]));
+    let report = HealthCheck::new(&d.state).report(&without(&[]));
     assert_eq!((report.problems, report.chunks), (vec![], vec![(3, 3, 1)]));
     assert!(report.usable_free > 900 * GIB, "{}", report.usable_free);
 }
@@ -82,7 +82,7 @@ fn chunks_at_risk_are_reported_with_their_files_and_servers() {
     assert_eq!((single.severity, single.count, single.ms), (Severity::Critical, 1, 2 * MINUTE));
     assert_eq!(single.items, ["/f"]);
     assert!(single.remedy.contains("start cs1, cs2"), "{}", single.remedy);
-    assert_eq!(d.state.health().report(&two).chunks, [(3, 1, 1)]);
+    assert_eq!(HealthCheck::new(&d.state).report(&two).chunks, [(3, 1, 1)]);
 
     let all = |ms| without(&[(1, HOUR), (2, HOUR), (3, ms)]);
     assert_eq!(codes(&d, &all(0)), ["DATA_UNAVAILABLE", "STORE_DOWN"]);
@@ -115,10 +115,10 @@ fn a_disk_that_is_missing_is_named_instead_of_its_running_server() {
     let policy = Policy { replication: Some(1), ..Policy::default() };
     d.mutate(Mutation::SetPolicy { path: b"/".into(), policy });
     d.mutate(create("/g", true));
-    let store = d.state.config(ChunkHandle(1)).expect("it exists").primary;
+    let store = d.state.storage().config(ChunkHandle(1)).expect("it exists").primary;
     let failed = LeaderView { out_of_service: [store].into(), ..without(&[(store.0, HOUR)]) };
     let remedy = named(&d, &failed, "DATA_UNAVAILABLE").remedy;
-    let server = d.state.store(store).expect("it exists").server;
+    let server = d.state.storage().store(store).expect("it exists").server;
     assert!(remedy.starts_with(&format!("Return the disk of {store} on {server}. ")), "{remedy}");
     assert!(remedy.contains(&format!("`cairn admin accept-loss {store}`")), "{remedy}");
 }
@@ -231,7 +231,7 @@ fn corrupt_copies_that_wait_for_others_are_no_problem() {
     for path in ["/a", "/b"] {
         d.mutate(create(path, true));
     }
-    let [first, second] = [1, 2].map(|n| d.state.config(ChunkHandle(n)).expect("it exists"));
+    let [first, second] = [1, 2].map(|n| d.state.storage().config(ChunkHandle(n)).expect("it exists"));
     let copies = [(first.members[1], first.handle), (second.members[1], second.handle)];
     let view = |copies: &[_]| LeaderView {
         still_corrupt: copies.iter().map(|copy| (*copy, HOUR)).collect(),
@@ -327,7 +327,7 @@ fn space_is_low_before_writes_are_refused() {
     let mut with = |used: [u64; 3]| {
         let stores = (1..=3).map(StoreId).zip(used).map(|(id, used)| (id, 100 * GIB, used * GIB));
         d.apply(Command::Usage { stores: stores.collect() });
-        assert_eq!(d.state.health().is_space_low(), !codes(&d, &without(&[])).is_empty());
+        assert_eq!(HealthCheck::new(&d.state).is_space_low(), !codes(&d, &without(&[])).is_empty());
         codes(&d, &without(&[]))
     };
     assert_eq!(with([80, 80, 80]), [""; 0]);
@@ -343,11 +343,14 @@ fn space_is_low_before_writes_are_refused() {
         d.mutate(Mutation::Drain { server, on: true });
     }
     assert_eq!(codes(&d, &without(&[])), ["SPACE_FULL"]);
-    assert_eq!(d.state.space_at(b"/").expect("it exists").free, 0);
+    assert_eq!(d.state.contents().space_at(b"/").expect("it exists").free, 0);
 
     let mut d = cluster();
     d.mutate(Mutation::Drain { server: ServerId(1), on: true });
-    assert!(d.state.space_at(b"/").expect("it exists").free > 900 * GIB, "new chunks have two replicas");
+    assert!(
+        d.state.contents().space_at(b"/").expect("it exists").free > 900 * GIB,
+        "new chunks have two replicas"
+    );
 }
 
 #[test]
@@ -355,9 +358,12 @@ fn too_few_servers_for_new_chunks_are_reported() {
     let mut d = cluster();
     let few = |ms| LeaderView { low_space_ms: Some(ms), ..without(&[]) };
     d.mutate(Mutation::Drain { server: ServerId(3), on: true });
-    assert!(!d.state.health().is_space_low() && !codes(&d, &few(MINUTE)).contains(&"SERVERS_FEW".into()));
+    assert!(
+        !HealthCheck::new(&d.state).is_space_low()
+            && !codes(&d, &few(MINUTE)).contains(&"SERVERS_FEW".into())
+    );
     down(&mut d, StoreId(2));
-    assert!(d.state.health().is_space_low());
+    assert!(HealthCheck::new(&d.state).is_space_low());
     assert_eq!(named(&d, &without(&[]), "SERVERS_FEW").ms, 0, "at once");
     let problem = named(&d, &few(MINUTE), "SERVERS_FEW");
     assert_eq!(
@@ -372,7 +378,7 @@ fn too_few_servers_for_new_chunks_are_reported() {
     d.mutate(Mutation::SetPolicy { path: b"/".into(), policy });
     assert_eq!(codes(&d, &few(MINUTE)), [""; 0]);
     d.apply(Command::Register(Register { incarnation: 2, ..register(2, "r4", 0) }));
-    assert!(d.state.health().is_space_low());
+    assert!(HealthCheck::new(&d.state).is_space_low());
     let problem = named(&d, &few(MINUTE), "SERVERS_FEW");
     assert_eq!(problem.items, ["0 of 1 server within the label r3"]);
     assert!(problem.remedy.ends_with("with `cairn admin policy / --label PREFIX`."), "{}", problem.remedy);
@@ -409,8 +415,8 @@ fn late_scrubs_mixed_versions_and_few_racks_are_reported() {
         d.apply(Command::StoreDetails { store: StoreId(store), details });
     }
     let second_down = |ms| [(StoreId(2), ms)].into();
-    assert!(d.state.health().has_mixed_versions(&second_down(MINUTE - 1)), "it may only restart");
-    assert!(!d.state.health().has_mixed_versions(&second_down(MINUTE)));
+    assert!(HealthCheck::new(&d.state).has_mixed_versions(&second_down(MINUTE - 1)), "it may only restart");
+    assert!(!HealthCheck::new(&d.state).has_mixed_versions(&second_down(MINUTE)));
     let mixed = |ms| LeaderView { mixed_versions_ms: Some(ms), ..without(&[]) };
     assert_eq!(codes(&d, &mixed(day - 1)), [""; 0]);
     let problem = named(&d, &mixed(day), "VERSIONS_MIXED");
@@ -424,7 +430,7 @@ fn late_scrubs_mixed_versions_and_few_racks_are_reported() {
     d.servers(&["r1", "r2", "r2", "r3"], |_| 0);
     assert_eq!(codes(&d, &without(&[])), [""; 0]);
     d.mutate(Mutation::Drain { server: ServerId(4), on: true });
-    assert!(d.state.health().has_few_racks());
+    assert!(HealthCheck::new(&d.state).has_few_racks());
     let few = named(&d, &LeaderView { few_racks_ms: Some(7), ..without(&[]) }, "RACKS_FEW");
     assert_eq!(few.ms, 7, "not since the master leads");
     assert_eq!((few.severity, few.items, few.count), (Severity::Warning, vec!["r1".into(), "r2".into()], 2));
@@ -439,10 +445,10 @@ fn chunks_to_repair_are_found_by_their_stores_and_the_most_urgent_come_first() {
     }
     let handles = || (1..=60).map(ChunkHandle);
     let replicas = |d: &Driver, handle, of: &[u32]| {
-        let members = d.state.config(handle).expect("it exists").members;
+        let members = d.state.storage().config(handle).expect("it exists").members;
         members.iter().filter(|m| of.contains(&m.0)).count()
     };
-    let on_first: BTreeSet<ChunkHandle> = d.state.chunks_on(StoreId(1)).collect();
+    let on_first: BTreeSet<ChunkHandle> = d.state.storage().chunks_on(StoreId(1)).collect();
     assert_eq!(on_first, handles().filter(|h| replicas(&d, *h, &[1]) > 0).collect::<BTreeSet<_>>());
     assert!(!on_first.is_empty() && on_first.len() < 60);
 
@@ -451,8 +457,10 @@ fn chunks_to_repair_are_found_by_their_stores_and_the_most_urgent_come_first() {
         let known =
             KnownStores { dead: dead.iter().copied().map(StoreId).collect(), ..KnownStores::default() };
         for store in known.dead.iter().copied() {
-            let command =
-                Command::StoreDown { store, session: state.stores().session_of(store).expect("it is up") };
+            let command = Command::StoreDown {
+                store,
+                session: state.storage().stores().session_of(store).expect("it is up"),
+            };
             state.apply(&master_core::LogCommand { log_time_ns: 0, wall_ns: 0, salt: 0, command });
         }
         let stores = StoreView::new(&state, &known, &Traffic::default());

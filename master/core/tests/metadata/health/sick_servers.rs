@@ -70,7 +70,7 @@ fn nobody_is_told_to_start_a_chunkserver_that_runs() {
         let view = |s| leader.complete(LeaderView { down_ms: down_ms.clone(), ..at(s) }, &d.state);
         assert_eq!(codes(&d, &view(1)), ["ONE_REPLICA", code]);
         assert!(named(&d, &view(1), code).remedy.contains(advice));
-        for problem in d.state.health().report(&view(1)).problems {
+        for problem in HealthCheck::new(&d.state).report(&view(1)).problems {
             assert!(!problem.remedy.to_lowercase().contains("start"), "{problem:?}");
         }
         assert!(named(&d, &view(6), "STORE_DOWN").remedy.starts_with("Start"), "the reports have ended");

@@ -27,15 +27,15 @@ impl Chance {
 
 fn chunks(state: &Metadata) -> BTreeMap<ChunkHandle, ChunkConfig> {
     // After a recovery, new handles are far above these.
-    (1..state.next_chunk().0.min(10_000))
-        .filter_map(|n| state.config(ChunkHandle(n)).ok())
+    (1..state.storage().next_chunk().0.min(10_000))
+        .filter_map(|n| state.storage().config(ChunkHandle(n)).ok())
         .map(|config| (config.handle, config))
         .collect()
 }
 
 /// Begins to add a replica, if the chunk lacks one and a store can take it.
 fn begin_copy(d: &mut Driver, handle: ChunkHandle, epoch: Epoch) {
-    if let Ok(target) = repair_target_v13(&d.state, handle, epoch, d.log.len() as u64) {
+    if let Ok(target) = repair_target_v13(d.state.contents(), handle, epoch, d.log.len() as u64) {
         let reply = d.apply(Command::Copy { handle, epoch, target, replaces: None });
         assert_eq!(reply, Reply::Store(StoreReply::Done));
     }
@@ -57,7 +57,7 @@ fn change(d: &mut Driver, chance: &mut Chance, made: &mut Vec<String>) {
         }
         0 | 1 => {
             begin_copy(d, handle, epoch);
-            if let Some(repair) = d.state.repair(handle) {
+            if let Some(repair) = d.state.storage().repair(handle) {
                 let learner = repair.target;
                 let attempt = repair.attempt;
                 d.apply(Command::Join { handle, epoch, replica: learner, attempt });
@@ -82,7 +82,7 @@ fn change(d: &mut Driver, chance: &mut Chance, made: &mut Vec<String>) {
 /// epoch.
 fn survey(state: &Metadata, chance: &mut Chance) -> StoreSurvey {
     let mut survey = StoreSurvey::default();
-    for (id, store) in state.all_stores() {
+    for (id, store) in state.storage().all_stores() {
         survey.add_store(id, store.register.clone(), None);
     }
     for (handle, config) in chunks(state) {
@@ -97,7 +97,7 @@ fn survey(state: &Metadata, chance: &mut Chance) -> StoreSurvey {
             }
             survey.add_copy(*member, ReportedChunk { config, removed: false, length: 0 });
         }
-        for store in state.removals().old_copies_of(handle) {
+        for store in state.storage().removals().old_copies_of(handle) {
             survey.add_copy(store, ReportedChunk { config: config.clone(), removed: true, length: 0 });
         }
     }
@@ -135,7 +135,7 @@ fn recovered_chunks_have_the_replicas_that_the_stores_know() {
             done.adopted_chunks,
             truth.keys().filter(|handle| !known.contains_key(handle)).count() as u64
         );
-        assert!(last.next_chunk() > d.state.next_chunk());
+        assert!(last.next_chunk() > d.state.storage().next_chunk());
 
         // The cluster continues: stores register again.
         for n in 0..STORES {
@@ -177,7 +177,7 @@ fn files_that_may_lack_later_chunks_are_listed() {
     d.mutate(create("/same", true));
     let mut backup = d.state.clone();
     let chunk = ChunkHandle(1);
-    let epoch = d.state.config(chunk).unwrap().epoch;
+    let epoch = d.state.storage().config(chunk).unwrap().epoch;
     d.apply(Command::Seal { handle: chunk, epoch, length: 4096 });
     let done = backup.recover(survey(&d.state, &mut Chance(1)), &[], 7).unwrap();
     assert_eq!(done.maybe_longer_files, [b"/grown".to_vec()]);
@@ -212,7 +212,7 @@ impl Cluster {
     }
 
     fn config(&self, handle: ChunkHandle) -> ChunkConfig {
-        self.d.state.config(handle).unwrap()
+        self.d.state.storage().config(handle).unwrap()
     }
 
     /// All replicas record the configuration. Nothing is acknowledged before.
@@ -243,7 +243,7 @@ impl Cluster {
             return;
         }
         begin_copy(&mut self.d, handle, epoch);
-        if let Some(repair) = self.d.state.repair(handle) {
+        if let Some(repair) = self.d.state.storage().repair(handle) {
             let replica = repair.target;
             let attempt = repair.attempt;
             self.d.apply(Command::Join { handle, epoch, replica, attempt });
@@ -254,19 +254,19 @@ impl Cluster {
     fn leave_or_return(&mut self) {
         let Some(store) = self.away.take() else {
             let store = StoreId(self.chance.below(STORES) as u32 + 1);
-            let session = self.d.state.store(store).unwrap().session().unwrap();
+            let session = self.d.state.storage().store(store).unwrap().session().unwrap();
             self.d.apply(Command::StoreDown { store, session });
             return self.away = Some(store);
         };
-        let again = self.d.state.store(store).unwrap().register.clone();
+        let again = self.d.state.storage().store(store).unwrap().register.clone();
         self.d.apply(Command::Register(again));
         for ((_, handle), copy) in self.copies.iter_mut().filter(|((at, _), _)| *at == store) {
-            copy.removed = !self.d.state.config(*handle).unwrap().members.contains(&store);
+            copy.removed = !self.d.state.storage().config(*handle).unwrap().members.contains(&store);
         }
     }
 
     fn step(&mut self) {
-        let chunks = self.d.state.next_chunk().0 - 1;
+        let chunks = self.d.state.storage().next_chunk().0 - 1;
         let handle = ChunkHandle(1 + self.chance.below(chunks.max(1) as usize) as u64);
         match self.chance.below(8) {
             0 => drop(self.d.mutate(create(&format!("/f{}", chunks + 1), true))),
@@ -280,7 +280,7 @@ impl Cluster {
     /// What is left without the lost stores.
     fn survey(&self, lost: &[StoreId]) -> StoreSurvey {
         let mut survey = StoreSurvey::default();
-        for (id, store) in self.d.state.all_stores().filter(|(id, _)| !lost.contains(id)) {
+        for (id, store) in self.d.state.storage().all_stores().filter(|(id, _)| !lost.contains(id)) {
             survey.add_store(id, store.register.clone(), None);
         }
         for ((at, _), copy) in self.copies.iter().filter(|((at, _), _)| !lost.contains(at)) {
@@ -325,11 +325,11 @@ fn no_file_silently_lacks_acknowledged_writes_after_a_recovery() {
             cluster.written.iter().filter(|(handle, writes)| known.contains_key(handle) && **writes > 0)
         {
             let path = format!("/f{}", handle.0).into_bytes();
-            let now = state.config(*handle).unwrap();
+            let now = state.storage().config(*handle).unwrap();
             let truth = cluster.config(*handle);
             let is_current =
                 |at: &StoreId| cluster.copies.get(&(*at, *handle)).is_some_and(|copy| copy.writes == *writes);
-            let is_readable = !state.is_lost(*handle);
+            let is_readable = !state.storage().is_lost(*handle);
             if truth.members.iter().any(|member| !lost.contains(member)) {
                 assert!(
                     is_readable && now.members.iter().all(is_current),
@@ -357,7 +357,7 @@ fn an_outdated_copy_is_used_only_if_the_administrator_accepts_it() {
     let chunk = ChunkHandle(1);
     cluster.write(chunk);
     let away = cluster.config(chunk).members[2];
-    let session = cluster.d.state.store(away).unwrap().session().unwrap();
+    let session = cluster.d.state.storage().store(away).unwrap().session().unwrap();
     cluster.d.apply(Command::StoreDown { store: away, session });
     cluster.away = Some(away);
     cluster.write(chunk);
@@ -377,7 +377,7 @@ fn an_outdated_copy_is_used_only_if_the_administrator_accepts_it() {
         let mut survey = cluster.survey(&lost);
         survey.accept_outdated();
         let done = state.recover(survey, &lost, 7).unwrap();
-        assert_eq!(state.config(chunk).unwrap().members, [away]);
+        assert_eq!(state.storage().config(chunk).unwrap().members, [away]);
         assert_eq!((done.unreadable_files, done.outdated_files), (vec![], vec![b"/f".to_vec()]));
     }
 }
@@ -395,18 +395,25 @@ fn stores_that_were_given_up_or_copied_do_not_report_chunks() {
     later.store = None;
     d.apply(Command::Register(later));
     let gone = StoreId(1);
-    let session = d.state.store(StoreId(1)).unwrap().session().unwrap();
+    let session = d.state.storage().store(StoreId(1)).unwrap().session().unwrap();
     d.apply(Command::StoreDown { store: gone, session });
     d.mutate(Mutation::DeclareLost { store: gone });
     let asks = |n, incarnation, lost: &[StoreId]| {
-        d.state.stores().may_report_chunks(&register(n, incarnation), lost).map_err(|refusal| refusal.code)
+        d.state
+            .storage()
+            .stores()
+            .may_report_chunks(&register(n, incarnation), lost)
+            .map_err(|refusal| refusal.code)
     };
     assert_eq!(asks(0, 1, &[]), Err(Code::GivenUp));
     assert_eq!(asks(2, 1, &[StoreId(3)]), Err(Code::GivenUp));
     assert_eq!(asks(1, 4, &[]), Err(Code::StoreInUse), "its directory was restored from a copy");
     assert_eq!(asks(1, 6, &[]), Ok(Some(StoreId(2))));
     assert_eq!(asks(7, 1, &[]), Ok(Some(StoreId(8))), "it is newer than the state");
-    assert_eq!(d.state.stores().may_report_chunks(&crate::driver::register(9, "r1", 0), &[]), Ok(None));
+    assert_eq!(
+        d.state.storage().stores().may_report_chunks(&crate::driver::register(9, "r1", 0), &[]),
+        Ok(None)
+    );
 }
 
 #[test]
@@ -433,8 +440,8 @@ fn delegations_and_locks_do_not_outlive_a_recovery() {
     let survey = survey(&d.state, &mut Chance(1));
     d.state.recover(survey, &[], 7).unwrap();
     d.state.check();
-    assert!(!d.state.is_delegation_holder(holder) && !d.state.locks().is_holder(holder));
-    assert!(!d.state.has_delegations());
+    assert!(!d.state.sharing().is_delegation_holder(holder) && !d.state.sharing().locks().is_holder(holder));
+    assert!(!d.state.sharing().has_delegations());
     // The answers were lost, and the mount asks again: it must not believe that it has got them.
     for (seq, mutation) in [(3, &delegate), (4, &claim)] {
         assert_eq!(ask(&mut d, seq, mutation), Some(Code::ClientEnded));
@@ -448,7 +455,8 @@ fn files_that_got_their_name_after_the_backup_are_found() {
     for _ in 0..2 {
         cluster.d.mutate(Mutation::CreateUnnamed { like: b"/".to_vec(), chunk: true, near: String::new() });
     }
-    let files: Vec<FileId> = (1..3).map(|n| cluster.d.state.chunk(ChunkHandle(n)).unwrap().file).collect();
+    let files: Vec<FileId> =
+        (1..3).map(|n| cluster.d.state.storage().chunk(ChunkHandle(n)).unwrap().file).collect();
     let mut backup = cluster.d.state.clone();
     cluster.write(ChunkHandle(1));
     let done = backup.recover(cluster.survey(&[]), &[], 7).unwrap();
@@ -461,7 +469,8 @@ fn files_that_got_their_name_after_the_backup_are_found() {
     cluster.d.apply(Command::Expire { before, budget: 100 });
     cluster.d.apply(Command::Expire { before, budget: 100 });
     assert!(
-        cluster.d.state.chunk(ChunkHandle(1)).is_some() && cluster.d.state.chunk(ChunkHandle(2)).is_none()
+        cluster.d.state.storage().chunk(ChunkHandle(1)).is_some()
+            && cluster.d.state.storage().chunk(ChunkHandle(2)).is_none()
     );
 }
 
@@ -475,22 +484,28 @@ fn a_truncation_since_the_backup_is_repeated() {
     let mut backups = vec![];
     for index in 0..2 {
         d.mutate(Mutation::AddChunk { file, index, declare: None, near: String::new() });
-        let ChunkConfig { handle, epoch, .. } = d.state.config(ChunkHandle(u64::from(index) + 1)).unwrap();
+        let ChunkConfig { handle, epoch, .. } =
+            d.state.storage().config(ChunkHandle(u64::from(index) + 1)).unwrap();
         d.apply(Command::Seal { handle, epoch, length: 9000 });
         backups.push(d.state.clone());
     }
-    let config = d.state.config(ChunkHandle(1)).unwrap();
+    let config = d.state.storage().config(ChunkHandle(1)).unwrap();
     for (mut state, lengths) in backups.into_iter().zip([vec![4000], vec![4000, 5000, 9000]]) {
         let mut survey = StoreSurvey::default();
-        state.all_stores().for_each(|(id, store)| survey.add_store(id, store.register.clone(), None));
+        state
+            .storage()
+            .all_stores()
+            .for_each(|(id, store)| survey.add_store(id, store.register.clone(), None));
         // Only the second replica has heard of it.
         for (store, length) in config.members.iter().zip([9000, 4000, 9000]) {
             let config = ChunkConfig { sealed: Some(length), ..config.clone() };
             survey.add_copy(*store, ReportedChunk { config, removed: false, length });
         }
         assert_eq!(state.recover(survey, &[], 7).unwrap().truncated_files, [b"/f"]);
-        assert_eq!(state.config(config.handle).unwrap().sealed, Some(4000));
-        let Ok(MasterReply::Layout { chunks, .. }) = state.layout(file, 0, 9) else { panic!("no layout") };
+        assert_eq!(state.storage().config(config.handle).unwrap().sealed, Some(4000));
+        let Ok(MasterReply::Layout { chunks, .. }) = state.contents().layout(file, 0, 9) else {
+            panic!("no layout")
+        };
         assert_eq!(chunks.iter().map(|chunk| chunk.length).collect::<Vec<_>>(), lengths);
         state.check();
     }
@@ -501,14 +516,14 @@ fn a_truncation_before_the_backup_is_not_reported() {
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
     write_file(&mut d, "/f");
-    let file = d.state.stat(b"/f").unwrap().file;
+    let file = d.state.lookup().stat(b"/f").unwrap().file;
     // With a snapshot, the chunk keeps its length, and only the file gets shorter.
     assert_eq!(code(&d.mutate(Mutation::Snapshot { path: b"/".to_vec(), name: b"s".to_vec() })), None);
     assert_eq!(code(&d.mutate(Mutation::Truncate { file, length: 1000 })), None);
-    let config = ChunkConfig { sealed: Some(1000), ..d.state.config(ChunkHandle(1)).unwrap() };
+    let config = ChunkConfig { sealed: Some(1000), ..d.state.storage().config(ChunkHandle(1)).unwrap() };
     let mut state = d.state.clone();
     let mut survey = StoreSurvey::default();
-    state.all_stores().for_each(|(id, store)| survey.add_store(id, store.register.clone(), None));
+    state.storage().all_stores().for_each(|(id, store)| survey.add_store(id, store.register.clone(), None));
     for store in &config.members {
         survey.add_copy(*store, ReportedChunk { config: config.clone(), removed: false, length: 1000 });
     }
@@ -517,9 +532,9 @@ fn a_truncation_before_the_backup_is_not_reported() {
 
 /// Creates a file with one sealed chunk.
 fn write_file(d: &mut Driver, path: &str) {
-    let handle = d.state.next_chunk();
+    let handle = d.state.storage().next_chunk();
     assert_eq!(code(&d.mutate(create(path, true))), None);
-    let epoch = d.state.config(handle).unwrap().epoch;
+    let epoch = d.state.storage().config(handle).unwrap().epoch;
     d.apply(Command::Seal { handle, epoch, length: 4096 });
 }
 

@@ -85,7 +85,7 @@ fn the_accounts_add_up_to_the_inodes_after_random_changes() {
             }
             c.d.state.check();
             let bytes_of = |id| {
-                let attributes = c.d.state.xattrs(&inode_path(id)).unwrap_or_default();
+                let attributes = c.d.state.trees().xattrs(&inode_path(id)).unwrap_or_default();
                 let attributes: usize = attributes.iter().map(|(name, value)| name.len() + value.len()).sum();
                 c.attr(id).map_or(0, |attr| attr.length) + attributes as u64
             };

@@ -38,12 +38,15 @@ fn trash_whose_deletion_would_free_nothing_stays_and_writers_do_not_wait_for_it(
     c.crowd(SSD, 100 * MIB);
     let useless_until_ns = c.wait(GRACE_MS).exhausted_until_ns;
     assert_eq!(c.trash(), deleted);
-    assert!(!c.d.state.has_reclaimable_space_after(useless_until_ns));
+    assert!(!c.d.state.contents().has_reclaimable_space_after(useless_until_ns));
     c.change(Mutation::DeleteSnapshot { path: "/ssd/s".into(), name: "s".into() });
     c.wait(1);
     assert_eq!(c.trash(), deleted[1..]);
     c.delete("/ssd/other");
-    assert!(c.d.state.has_reclaimable_space_after(useless_until_ns), "the leader has not seen this entry");
+    assert!(
+        c.d.state.contents().has_reclaimable_space_after(useless_until_ns),
+        "the leader has not seen this entry"
+    );
 }
 
 #[test]
@@ -111,7 +114,7 @@ fn what_was_restored_or_renewed_after_the_leader_chose_it_stays() {
     c.delete("/ssd/f");
     let put = file_of(c.change(begin_put("/ssd/g", 0)));
     c.crowd(SSD, 100 * MIB);
-    let chosen = c.search.run_round(&c.d.state, c.d.state.clock_ns()).reclaim.unwrap();
+    let chosen = c.search.run_round(c.d.state.contents(), c.d.state.clock_ns()).reclaim.unwrap();
     assert_eq!((chosen.trash.len(), chosen.puts.len()), (1, 1));
     c.crowd(SSD, 0);
     c.d.apply(Command::Reclaim(chosen.clone()));
@@ -133,7 +136,7 @@ fn a_crowded_store_switches_write_behind_off_only_where_it_is_used() {
         let holder = ClientId(9);
         c.change(Mutation::Delegation(DelegationRequest::Begin { holder, name: String::new() }));
         let refusals = ["/ssd", "/home"].map(|path| {
-            let directory = c.d.state.stat(path.as_bytes()).unwrap().file;
+            let directory = c.d.state.lookup().stat(path.as_bytes()).unwrap().file;
             c.refusal(Mutation::Delegation(DelegationRequest::Delegate { holder, directory }))
         });
         assert_eq!(refusals, [Some(Code::Locked), elsewhere]);

@@ -23,7 +23,7 @@ const DELETIONS: [Deletion; 5] = [
     },
     |c| {
         let holder = ClientId(9);
-        let directory = c.d.state.stat(b"/q/d").unwrap().file;
+        let directory = c.d.state.lookup().stat(b"/q/d").unwrap().file;
         let unlink =
             Change { time_ns: 5, kind: ChangeKind::Unlink { place: Place { directory, name: "f".into() } } };
         for request in [
@@ -137,7 +137,7 @@ fn the_trash_of_a_quota_has_at_most_as_many_entries_as_it_allows() {
         c.delete(tree);
     }
     c.wait(GRACE_MS);
-    assert_eq!((c.trash(), c.d.state.stat(b"/q/f").unwrap().links), (vec!["/q/b".to_owned()], 1));
+    assert_eq!((c.trash(), c.d.state.lookup().stat(b"/q/f").unwrap().links), (vec!["/q/b".to_owned()], 1));
 }
 
 #[test]

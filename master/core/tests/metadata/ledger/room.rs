@@ -28,7 +28,7 @@ fn a_deleted_file_has_the_space_of_its_own_stores() {
     let file = c.write("/ssd/f", 0);
     c.delete("/ssd/f");
     c.crowd(SSD, 0);
-    assert_eq!(c.d.state.space_at(&inode_path(file)), c.d.state.space_at(b"/ssd"));
+    assert_eq!(c.d.state.contents().space_at(&inode_path(file)), c.d.state.contents().space_at(b"/ssd"));
 }
 
 #[test]

@@ -130,7 +130,7 @@ pub fn choose(s: &mut Source, root: FileId) -> Option<Change> {
     let outside = |s: &mut Source, is_right: fn(FileKind) -> bool| {
         let inside: BTreeSet<FileId> = s.seen.all.iter().copied().collect();
         s.inode_of(|world, _| {
-            let above = world.state.stat(b"/home").map(|attr| attr.file);
+            let above = world.state.lookup().stat(b"/home").map(|attr| attr.file);
             let found = inodes(world, root, is_right).into_iter();
             found.filter(|id| !inside.contains(id) && Ok(*id) != above).collect()
         })
@@ -197,7 +197,7 @@ pub fn choose(s: &mut Source, root: FileId) -> Option<Change> {
 }
 
 fn child(world: &World, dir: FileId, name: &str) -> Option<FileId> {
-    world.state.stat(&entry_path(dir, name.as_bytes())).ok().map(|attr| attr.file)
+    world.state.lookup().stat(&entry_path(dir, name.as_bytes())).ok().map(|attr| attr.file)
 }
 
 /// The first name of an inode: its directory, and its path.
@@ -253,7 +253,9 @@ fn set_attributes(path: PathBytes, mode: u32, ns: i64, owner: u32) -> Mutation {
 }
 
 fn last_chunk(world: &World, file: FileId) -> Option<ChunkConfig> {
-    let Ok(MasterReply::Layout { chunks, .. }) = world.state.layout(file, 0, 1000) else { return None };
+    let Ok(MasterReply::Layout { chunks, .. }) = world.state.contents().layout(file, 0, 1000) else {
+        return None;
+    };
     chunks.last().map(|chunk| chunk.config.clone()).filter(|config| config.handle != ChunkHandle::HOLE)
 }
 
@@ -264,14 +266,14 @@ fn write(world: &mut World, file: FileId, value: u64, is_inside: bool) {
         world.change(Mutation::AddChunk { file, index: 0, declare: None, near: String::new() });
     }
     let Some(ChunkConfig { handle, epoch, .. }) = last_chunk(world, file) else { return };
-    let length = world.state.chunk(handle).expect("it was just seen").length;
+    let length = world.state.storage().chunk(handle).expect("it was just seen").length;
     if let StoreReply::Fork { to: Some(to), .. } = world.tell(Command::Fork { handle, epoch }) {
         world.tell(Command::Forked { handle, epoch, to: to.handle, length });
     }
-    if world.state.snapshot_needs(handle) {
+    if world.state.contents().snapshot_needs(handle) {
         return;
     }
-    let epoch = |world: &World| world.state.chunk(handle).expect("it stays").epoch;
+    let epoch = |world: &World| world.state.storage().chunk(handle).expect("it stays").epoch;
     match value % 3 {
         0 => drop(world.tell(Command::Seal { handle, epoch: epoch(world), length: length + more })),
         _ => drop(world.change(Mutation::ReportLength { handle, length: length + more })),
@@ -333,7 +335,7 @@ impl Change {
             Change::Shorten { file } => {
                 // To a length within the last chunk, so that the file keeps all its chunks.
                 let length = |world: &World| {
-                    let attr = world.state.stat(&inode_path(*file)).ok()?;
+                    let attr = world.state.lookup().stat(&inode_path(*file)).ok()?;
                     let last = last_chunk(world, *file)?.sealed.filter(|length| *length > 10)?;
                     Some(attr.length.checked_sub(last)? + secret(world, 3).min(last - 1))
                 };
@@ -347,12 +349,12 @@ impl Change {
             }
             Change::Clear { file } => each(worlds, |world| {
                 if let Some(ChunkConfig { handle, epoch, sealed: None, .. }) = last_chunk(world, *file) {
-                    let length = world.state.chunk(handle).expect("it was just seen").length;
+                    let length = world.state.storage().chunk(handle).expect("it was just seen").length;
                     world.tell(Command::Seal { handle, epoch, length });
                 }
                 let path = inode_path(*file);
                 world.change(Mutation::Truncate { file: *file, length: 0 });
-                if let Ok(list) = world.state.xattrs(&path) {
+                if let Ok(list) = world.state.trees().xattrs(&path) {
                     for (name, _) in list {
                         let path = path.clone();
                         world.change(Mutation::SetXattr { path, name, value: None, there: None });
@@ -484,7 +486,7 @@ impl Change {
             }),
             Change::Clone { of, to } => each(worlds, |world| {
                 let Some(ChunkConfig { handle, .. }) = last_chunk(world, *of) else { return };
-                let at = world.state.stat(&inode_path(*to)).map_or(0, |attr| attr.length);
+                let at = world.state.lookup().stat(&inode_path(*to)).map_or(0, |attr| attr.length);
                 let begun = world.change(Mutation::BeginClone { of: handle, snapshot: 0, file: *to, at });
                 if let MasterReply::Clone { to, .. } = begun {
                     let length = Some(secret(world, 8));

@@ -96,7 +96,7 @@ fn length(s: &mut Source) -> u64 {
 
 /// The number of chunks of a file, or nearly.
 fn count(s: &mut Source, file: FileId) -> u32 {
-    let count = s.number(|world| match world.state.layout(file, 0, 1) {
+    let count = s.number(|world| match world.state.contents().layout(file, 0, 1) {
         Ok(MasterReply::Layout { count, .. }) => count.into(),
         _ => 0,
     });
@@ -105,7 +105,7 @@ fn count(s: &mut Source, file: FileId) -> u32 {
 }
 
 pub fn length_of(s: &mut Source, file: FileId) -> u64 {
-    let length = s.number(|world| world.state.stat(&inode_path(file)).map_or(0, |attr| attr.length));
+    let length = s.number(|world| world.state.lookup().stat(&inode_path(file)).map_or(0, |attr| attr.length));
     if s.is(0.8) { length } else { length + s.below(100) }
 }
 

@@ -192,7 +192,7 @@ impl<'a> Source<'a> {
             found = one_of(rng, &all).filter(|_| is_inside);
             // Chunks that files within the root had before, perhaps when they were elsewhere.
             let had = |handle: &ChunkHandle| {
-                let file = world.state.chunk(*handle).map(|chunk| chunk.file);
+                let file = world.state.storage().chunk(*handle).map(|chunk| chunk.file);
                 file.is_some_and(|file| seen.has(file)) && !seen.chunks.contains(&(*handle, 0))
             };
             let kept = if is_kept {

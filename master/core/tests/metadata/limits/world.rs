@@ -106,7 +106,7 @@ impl World {
                 owner: Owner::default(),
             });
         }
-        let root = world.state.stat(b"/home/x").expect("it was created").file;
+        let root = world.state.lookup().stat(b"/home/x").expect("it was created").file;
         let client = world.admit(1, root).expect("a directory can be a client's root");
         (world, ClientScope { client, root })
     }
@@ -170,7 +170,7 @@ impl World {
     pub fn ask(&mut self, by: Option<&ClientScope>, request: &MasterRequest) -> Answer<MasterReply> {
         let state = &self.state;
         let mut limited = request.clone();
-        let judged = by.map_or(Ok(()), |by| state.limit_request(by, &mut limited));
+        let judged = by.map_or(Ok(()), |by| state.limits().limit_request(by, &mut limited));
         match limited {
             MasterRequest::Mutate { .. } => {
                 let MasterRequest::Mutate { mutation, .. } = request.clone() else { unreachable!() };
@@ -182,12 +182,12 @@ impl World {
             }
             MasterRequest::LockConflict { holder, of, range, .. } => {
                 judged?;
-                let conflict = state.locks().conflict(of, holder, &range).map(|other| other.range);
-                Ok(MasterReply::LockConflict(conflict.filter(|_| state.locks().is_holder(holder))))
+                let conflict = state.sharing().locks().conflict(of, holder, &range).map(|other| other.range);
+                Ok(MasterReply::LockConflict(conflict.filter(|_| state.sharing().locks().is_holder(holder))))
             }
             MasterRequest::Recalls { holder } => {
                 judged?;
-                Ok(MasterReply::Recalls(state.locks().claimed_by(holder)))
+                Ok(MasterReply::Recalls(state.sharing().locks().claimed_by(holder)))
             }
             MasterRequest::Status
             | MasterRequest::Health
@@ -204,13 +204,13 @@ impl World {
         let made =
             copy.change(Mutation::CreateUnnamed { like: "/".into(), chunk: false, near: String::new() });
         let MasterReply::AttrAndChunk { attr, .. } = made else { panic!("{made:?}") };
-        [attr.file.0, self.state.next_chunk().0, self.state.last_snapshot() + 1]
+        [attr.file.0, self.state.storage().next_chunk().0, self.state.history().last_snapshot() + 1]
     }
 
     // --- walks ---------------------------------------------------------------------------
 
     pub fn entries(&self, path: &[u8]) -> Vec<Entry> {
-        match self.state.list(path, &[], LIST_PAGE_MAX) {
+        match self.state.lookup().list(path, &[], LIST_PAGE_MAX) {
             Ok(MasterReply::Entries { entries, more: false }) => entries,
             Err(_) => vec![],
             other => panic!("{other:?}"),
@@ -219,7 +219,7 @@ impl World {
 
     /// All inodes below a directory, and itself, but nothing below `except`.
     pub fn walk(&self, from: FileId, except: Option<FileId>) -> Vec<Attr> {
-        let mut found: Vec<Attr> = self.state.stat(&inode_path(from)).into_iter().collect();
+        let mut found: Vec<Attr> = self.state.lookup().stat(&inode_path(from)).into_iter().collect();
         let mut at = 0;
         while at < found.len() {
             let attr = &found[at];
@@ -241,11 +241,13 @@ impl World {
 
     /// All files without a name.
     pub fn orphans(&self, next: Next) -> Vec<FileId> {
-        self.state.orphans_among(&(1..next[0]).map(FileId).collect::<Vec<_>>())
+        self.state.trees().orphans_among(&(1..next[0]).map(FileId).collect::<Vec<_>>())
     }
 
     pub fn chunks(&self, file: FileId) -> Vec<ChunkHandle> {
-        let Ok(MasterReply::Layout { chunks, .. }) = self.state.layout(file, 0, 1000) else { return vec![] };
+        let Ok(MasterReply::Layout { chunks, .. }) = self.state.contents().layout(file, 0, 1000) else {
+            return vec![];
+        };
         chunks.into_iter().map(|chunk| chunk.config.handle).filter(|h| *h != ChunkHandle::HOLE).collect()
     }
 
@@ -273,14 +275,14 @@ impl World {
             let tops = seen.nameless.iter().flat_map(|top| self.walk(*top, None).into_iter().skip(1));
             let below: BTreeSet<FileId> = tops.map(|attr| attr.file).collect();
             seen.nameless.retain(|id| {
-                let attr = self.state.stat(&inode_path(*id));
+                let attr = self.state.lookup().stat(&inode_path(*id));
                 let is_named = |attr: Attr| attr.kind != FileKind::Directory && attr.links > 0;
                 below.contains(id) || !attr.is_ok_and(is_named)
             });
             for top in seen.nameless.clone() {
                 live.extend(self.walk(top, None));
             }
-            let exists = |id: &FileId| self.state.stat(&inode_path(*id)).is_ok();
+            let exists = |id: &FileId| self.state.lookup().stat(&inode_path(*id)).is_ok();
             seen.nameless.retain(exists);
         }
         for attr in live {
@@ -304,7 +306,8 @@ impl World {
             let snapshot = file.snapshot_and_file().0;
             seen.chunks.extend(self.chunks(*file).into_iter().map(|handle| (handle, snapshot)));
         }
-        let is_root = |path: &&&str| self.state.stat(path.as_bytes()).is_ok_and(|attr| attr.file == root);
+        let is_root =
+            |path: &&&str| self.state.lookup().stat(path.as_bytes()).is_ok_and(|attr| attr.file == root);
         seen.path = PLACES.iter().find(is_root).copied();
         seen
     }
@@ -314,7 +317,7 @@ impl World {
     pub fn trash_within(&self, seen: &Seen) -> Vec<TrashEntry> {
         let all = self.state.list_trash((0, FileId(0)), 1000);
         let was_last_name = |entry: &TrashEntry| {
-            let attr = self.state.stat(&inode_path(entry.file)).expect("the trash keeps its inodes");
+            let attr = self.state.lookup().stat(&inode_path(entry.file)).expect("the trash keeps its inodes");
             (attr.kind == FileKind::Directory || attr.links == 0)
                 && !all.iter().any(|other| other.file == entry.file && other.log_ns > entry.log_ns)
         };
@@ -330,7 +333,7 @@ impl World {
     /// Everything that an administrator can see of an inode, but not the totals of what is below it.
     pub fn facts(&self, id: FileId) -> Vec<String> {
         let path = inode_path(id);
-        let Ok(attr) = self.state.stat(&path) else { return vec!["does not exist".into()] };
+        let Ok(attr) = self.state.lookup().stat(&path) else { return vec!["does not exist".into()] };
         let ask = |request| format!("{:?}", self.state.answer(None, request));
         let mut facts = vec![
             ask(MasterRequest::Xattrs { path: path.clone() }),
@@ -349,7 +352,7 @@ impl World {
     }
 
     fn quota(&self, id: FileId) -> Option<Quota> {
-        self.state.usage_of(&inode_path(id)).ok().map(|usage| usage.quota)
+        self.state.trees().usage_of(&inode_path(id)).ok().map(|usage| usage.quota)
     }
 
     /// Everything that the client must not change: whatever existed at `next` and is not in `seen`.
@@ -362,13 +365,15 @@ impl World {
             facts.insert(id.to_string(), self.facts(*id));
         }
         for handle in (1..next[1]).map(ChunkHandle).filter(|handle| !seen.chunks.contains(&(*handle, 0))) {
-            let chunk = self.state.chunk(handle).filter(|chunk| !seen.unclear.contains(&chunk.file));
+            let chunk =
+                self.state.storage().chunk(handle).filter(|chunk| !seen.unclear.contains(&chunk.file));
             if let Some(chunk) = chunk {
                 facts.insert(handle.to_string(), vec![format!("{chunk:?}")]);
             }
         }
         for snapshot in self.state.list_snapshots(0, 1000) {
-            let top = self.state.stat(&snapshot.path).expect("a directory with snapshots stays").file;
+            let top =
+                self.state.lookup().stat(&snapshot.path).expect("a directory with snapshots stays").file;
             if is_outside(&top) {
                 for attr in self.walk(top.in_snapshot(snapshot.number), None) {
                     let mut shown = self.facts(attr.file);
@@ -399,7 +404,7 @@ impl World {
         let mut later = self.clone();
         let before = ExpiryCutoffs { uploads_ns: expired_ns, orphans_ns: expired_ns, ..Default::default() };
         later.apply(Command::Expire { before, budget: 10_000 });
-        let left = ids.iter().filter(|id| later.state.stat(&inode_path(**id)).is_ok());
+        let left = ids.iter().filter(|id| later.state.lookup().stat(&inode_path(**id)).is_ok());
         facts.insert("files that stay".into(), vec![format!("{:?}", left.collect::<Vec<_>>())]);
         facts
     }

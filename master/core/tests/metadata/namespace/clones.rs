@@ -25,7 +25,9 @@ fn file(d: &mut Driver, path: &str, chunk: bool) -> FileId {
 
 /// The chunks of a file.
 fn chunks(d: &Driver, file: FileId) -> Vec<(ChunkConfig, u64)> {
-    let Ok(MasterReply::Layout { chunks, .. }) = d.state.layout(file, 0, 10) else { panic!("{file}") };
+    let Ok(MasterReply::Layout { chunks, .. }) = d.state.contents().layout(file, 0, 10) else {
+        panic!("{file}")
+    };
     chunks.into_iter().map(|c| (c.config, c.length)).collect()
 }
 
@@ -54,7 +56,7 @@ fn end(d: &mut Driver, to: &ChunkConfig) -> MasterReply {
 /// Whether all stores that may have created a fork are told to delete it.
 fn is_discarded(d: &Driver, to: &ChunkConfig) -> bool {
     let told = |store: &StoreId| {
-        let (orders, _) = d.state.removals_for(*store, 1000);
+        let (orders, _) = d.state.storage().removals_for(*store, 1000);
         orders.iter().any(|o| o.handle == to.handle && o.discard && o.epoch == Epoch::DELETED)
     };
     assert_eq!(to.members.len(), 3);
@@ -75,10 +77,10 @@ fn a_clone_is_the_files_next_chunk() {
     assert!(matches!(end(&mut d, &second), MasterReply::Chunk(c) if c.start == LENGTH && c.index == 1));
     let sealed = |to: &ChunkConfig| (ChunkConfig { sealed: Some(LENGTH), ..to.clone() }, LENGTH);
     assert_eq!(chunks(&d, file), [sealed(&first), sealed(&second)]);
-    let attr = d.state.stat(b"/copy").unwrap();
+    let attr = d.state.lookup().stat(b"/copy").unwrap();
     assert_eq!((attr.length, attr.open), (2 * LENGTH, None));
     assert!(!is_discarded(&d, &first) && !is_discarded(&d, &second));
-    assert_eq!(d.state.usage_of(b"/").unwrap().bytes, 3 * LENGTH);
+    assert_eq!(d.state.trees().usage_of(b"/").unwrap().bytes, 3 * LENGTH);
     assert_eq!(image(&d.state), image(&d.reread()));
     d.state.check();
 }
@@ -179,11 +181,11 @@ fn a_clone_fails_if_its_source_is_truncated_meanwhile() {
     let of = source(&mut d);
     let copy = file(&mut d, "/copy", false);
     let to = begin(&mut d, &of, copy, 0).unwrap();
-    let heard = d.state.truncations_for(of.primary, 1, TruncationCursor::default()).0;
-    let file = d.state.stat(b"/source").unwrap().file;
+    let heard = d.state.caches().truncations_for(of.primary, 1, TruncationCursor::default()).0;
+    let file = d.state.lookup().stat(b"/source").unwrap().file;
     assert_eq!(code(&d.mutate(Mutation::Truncate { file, length: LENGTH - 1 })), None);
     for store in &of.members {
-        assert_eq!(d.state.truncations_for(*store, 1, heard).1, Some(vec![of.handle]));
+        assert_eq!(d.state.caches().truncations_for(*store, 1, heard).1, Some(vec![of.handle]));
     }
     assert_eq!(code(&end(&mut d, &to)), Some(Code::BeyondEnd));
     assert!(is_discarded(&d, &to));

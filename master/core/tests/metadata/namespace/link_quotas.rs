@@ -102,7 +102,7 @@ fn no_change_brings_a_name_of_a_large_file_under_a_quota() {
         Mutation::Link { from: inode_path(unnamed), to: "/ann/x".into() },
     ] {
         assert_eq!(code(&d.mutate(change.clone())), FULL, "{change:?}");
-        assert_eq!((bytes(&d, "/ann"), d.state.attr(big).links), (1, 4), "{change:?}");
+        assert_eq!((bytes(&d, "/ann"), d.state.lookup().attr(big).links), (1, 4), "{change:?}");
     }
 }
 
@@ -144,7 +144,9 @@ fn a_new_quota_counts_the_links_that_are_there() {
 
 /// The lengths of the files that have a name below a directory.
 fn files_below(d: &Driver, path: &str, files: &mut BTreeMap<FileId, u64>) {
-    let Ok(MasterReply::Entries { entries, .. }) = d.state.list(path.as_bytes(), b"", 1000) else { return };
+    let Ok(MasterReply::Entries { entries, .. }) = d.state.lookup().list(path.as_bytes(), b"", 1000) else {
+        return;
+    };
     for entry in entries {
         files.insert(entry.attr.file, entry.attr.length);
         files_below(d, &format!("{path}/{}", String::from_utf8_lossy(&entry.name)), files);
@@ -168,7 +170,7 @@ fn a_quota_counts_each_file_with_a_name_below_it_once() {
             let change = match rng.random_range(0..12) {
                 0 | 1 => create(&a, false),
                 2 | 3 => {
-                    let Ok(attr) = d.state.stat(a.as_bytes()) else { continue };
+                    let Ok(attr) = d.state.lookup().stat(a.as_bytes()) else { continue };
                     Mutation::AddHole { file: attr.file, index: attr.count as u32, length: 20 }
                 }
                 4..=6 => link(&a, &b),
@@ -182,7 +184,7 @@ fn a_quota_counts_each_file_with_a_name_below_it_once() {
             for (path, max) in [("/ann", 100), ("/ann/in", 50), ("/bob", 100)] {
                 let mut files = BTreeMap::new();
                 files_below(&d, path, &mut files);
-                let usage = d.state.usage_of(path.as_bytes()).unwrap();
+                let usage = d.state.trees().usage_of(path.as_bytes()).unwrap();
                 let sum = files.values().sum::<u64>();
                 let what = format!("seed {seed}, step {step}: {path} after {change:?}");
                 assert_eq!((usage.bytes, usage.entries), (sum, files.len() as u64), "{what}");

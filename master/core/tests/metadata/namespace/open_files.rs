@@ -61,7 +61,7 @@ impl Cluster {
 
     /// Does what a mount does for its open files.
     fn claim(&mut self) {
-        let files = self.d.state.orphans_among(&[self.file]);
+        let files = self.d.state.trees().orphans_among(&[self.file]);
         self.change(Mutation::KeepOrphans { files });
     }
 
@@ -71,18 +71,20 @@ impl Cluster {
         self.d.ahead_ns += ms * NS_PER_MS;
         let now_ns = self.d.state.clock_ns() + ms * NS_PER_MS;
         let claimed_ns = report_cutoff_ns(now_ns, u64::MAX);
-        let trash_ns = self.d.state.trash_cutoff_ns(now_ns, claimed_ns);
+        let trash_ns = self.d.state.namespace().trash_cutoff_ns(now_ns, claimed_ns);
         let before =
             ExpiryCutoffs { trash_ns, orphans_ns: orphan_cutoff_ns(now_ns, true), ..Default::default() };
         // A file can have to lose its claim, and then two entries of the trash.
         for _ in 0..3 {
-            if let Some(reclaim) = ReclaimSearch::default().run_round(&self.d.state, claimed_ns).reclaim {
+            if let Some(reclaim) =
+                ReclaimSearch::default().run_round(self.d.state.contents(), claimed_ns).reclaim
+            {
                 self.d.apply(Command::Reclaim(reclaim));
             }
             self.d.apply(Command::Expire { before, budget: 100 });
         }
         self.d.state = self.d.reread();
-        self.d.state.stat(&inode_path(self.file)).is_ok()
+        self.d.state.lookup().stat(&inode_path(self.file)).is_ok()
     }
 }
 
@@ -158,7 +160,7 @@ fn a_claimed_file_of_a_restored_tree_stays_when_the_claim_ends() {
     c.delete("/d");
     c.claim();
     c.change(Mutation::Undelete { path: "/d".into(), to: "/d".into() });
-    assert_eq!(c.d.state.orphans_among(&[c.file]), []);
+    assert_eq!(c.d.state.trees().orphans_among(&[c.file]), []);
     c.press(Pressure::EmptiedTrash);
     assert!(c.survives(2 * ORPHAN_MS));
 }

@@ -34,7 +34,7 @@ fn exactly_the_inodes_with_a_path_from_the_root_have_a_parent() {
     ] {
         change(&mut d, mutation);
     }
-    let id = |path: &str| d.state.stat(path.as_bytes()).unwrap().file;
+    let id = |path: &str| d.state.lookup().stat(path.as_bytes()).unwrap().file;
     let paths = [
         "/in/d",
         "/in/d/f",
@@ -71,7 +71,7 @@ fn a_hard_link_keeps_its_policies_when_its_first_directory_is_deleted() {
         let answer = d.state.answer(None, MasterRequest::Policy { path: "/p/g".into() });
         let Ok(MasterReply::Policy(policy)) = answer else { panic!("{answer:?}") };
         assert_eq!(policy.replication, Some(4));
-        assert!(erasure_report(&d.state, b"/p/g").unwrap().policy.is_some());
+        assert!(erasure_report(d.state.contents(), b"/p/g").unwrap().policy.is_some());
         // Only what a log entry does depends on the version.
         d.servers(&["r"; 4], |_| 0);
         let put = Mutation::CreateUnnamed { like: "/p/g".into(), chunk: true, near: String::new() };

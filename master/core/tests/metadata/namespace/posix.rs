@@ -195,9 +195,10 @@ fn names_match_a_simple_model() {
                 d.state.check();
             }
             for (name, id) in &model.names {
-                let attr = d.state.stat(name.as_bytes()).unwrap_or_else(|e| panic!("{what}: {name}: {e}"));
+                let attr =
+                    d.state.lookup().stat(name.as_bytes()).unwrap_or_else(|e| panic!("{what}: {name}: {e}"));
                 assert_eq!(attr.file, *id, "after {what} {p} {q}: {name}");
-                assert_eq!(d.state.stat(&inode_path(*id)).unwrap(), attr);
+                assert_eq!(d.state.lookup().stat(&inode_path(*id)).unwrap(), attr);
                 if model.directories.contains(id) {
                     assert_eq!(attr.count as usize, children_of(&model, name), "{name}");
                 } else {
@@ -207,7 +208,7 @@ fn names_match_a_simple_model() {
         }
         let read = d.reread();
         for (name, id) in &model.names {
-            assert_eq!(read.stat(name.as_bytes()).unwrap(), d.state.attr(*id));
+            assert_eq!(read.stat(name.as_bytes()).unwrap(), d.state.lookup().attr(*id));
         }
     }
 }
@@ -223,21 +224,21 @@ fn a_path_begins_at_the_root_or_at_an_existing_inode() {
     let mut d = Driver::new();
     let dir = attr(&d.mutate(mkdir("/d"))).file;
     let file = attr(&d.mutate(create("/d/f", false))).file;
-    assert_eq!(d.state.stat(&entry_path(dir, b"f")).unwrap().file, file);
-    assert_eq!(d.state.stat(b"@f1").unwrap().file, FileId::ROOT);
+    assert_eq!(d.state.lookup().stat(&entry_path(dir, b"f")).unwrap().file, file);
+    assert_eq!(d.state.lookup().stat(b"@f1").unwrap().file, FileId::ROOT);
     d.mutate(rename("/d", "/e"));
     assert_eq!(
-        d.state.stat(&entry_path(dir, b"f")).unwrap().file,
+        d.state.lookup().stat(&entry_path(dir, b"f")).unwrap().file,
         file,
         "the inode keeps its id when the directory is renamed"
     );
-    assert_eq!(d.state.stat(&entry_path(file, b"x")).unwrap_err().code, Code::NotADirectory);
-    assert_eq!(d.state.stat(b"@f99").unwrap_err().code, Code::NoSuchFileId);
+    assert_eq!(d.state.lookup().stat(&entry_path(file, b"x")).unwrap_err().code, Code::NotADirectory);
+    assert_eq!(d.state.lookup().stat(b"@f99").unwrap_err().code, Code::NoSuchFileId);
     // Nothing can be created in a deleted directory. Open files in it can still be read.
     d.mutate(Mutation::Unlink { path: b"/e".to_vec(), recursive: true, only: ExpectedKind::Anything });
     let made = d.mutate(Mutation::Mkdir { path: entry_path(dir, b"x"), parents: false, mode: 0, owner: ME });
     assert_eq!(code(&made), Some(Code::NotFound));
-    assert!(d.state.stat(&inode_path(file)).is_ok());
+    assert!(d.state.lookup().stat(&inode_path(file)).is_ok());
     d.state.check();
 }
 
@@ -269,10 +270,10 @@ fn paths_that_begin_at_an_inode_lead_into_snapshots() {
     d.mutate(link("/out/g", "/d/g"));
     let taken = d.mutate(Mutation::Snapshot { path: b"/d".to_vec(), name: b"s".to_vec() });
     assert_eq!(code(&taken), None);
-    let list = d.state.stat(&entry_path(dir, SNAPSHOT_DIR)).unwrap().file;
+    let list = d.state.lookup().stat(&entry_path(dir, SNAPSHOT_DIR)).unwrap().file;
     assert_ne!(list, dir, "the list of snapshots has an id of its own");
-    let seen = d.state.stat(&entry_path(list, b"s")).unwrap().file;
-    assert_eq!(d.state.stat(&entry_path(seen, b"f")).unwrap().file.snapshot_and_file().1, file);
+    let seen = d.state.lookup().stat(&entry_path(list, b"s")).unwrap().file;
+    assert_eq!(d.state.lookup().stat(&entry_path(seen, b"f")).unwrap().file.snapshot_and_file().1, file);
     for path in [entry_path(seen, b"x"), entry_path(list, b"x"), inode_path(seen)] {
         let made = d.mutate(Mutation::Mkdir { path, parents: true, mode: 0, owner: ME });
         assert_eq!(code(&made), Some(Code::ReadOnly));
@@ -280,7 +281,7 @@ fn paths_that_begin_at_an_inode_lead_into_snapshots() {
     // The snapshot also contains a file that has another name outside the directory.
     d.mutate(unlink("/d/g"));
     d.mutate(unlink("/out/g"));
-    assert!(d.state.stat(b"/d/.snapshot/s/g").is_ok());
+    assert!(d.state.lookup().stat(b"/d/.snapshot/s/g").is_ok());
     d.state.check();
 }
 
@@ -293,11 +294,11 @@ fn a_file_with_several_names_counts_in_one_directory() {
     let file = attr(&d.mutate(create("/a/f", false))).file;
     d.mutate(Mutation::AddHole { file, index: 0, length: 1000 });
     d.mutate(link("/a/f", "/b/g"));
-    let bytes = |d: &Driver, path: &[u8]| d.state.usage_of(path).unwrap().bytes;
+    let bytes = |d: &Driver, path: &[u8]| d.state.trees().usage_of(path).unwrap().bytes;
     assert_eq!((bytes(&d, b"/a"), bytes(&d, b"/b"), bytes(&d, b"/")), (1000, 0, 1000));
     d.mutate(unlink("/a/f"));
     assert_eq!((bytes(&d, b"/a"), bytes(&d, b"/b"), bytes(&d, b"/")), (0, 1000, 1000));
-    assert_eq!(d.state.stat(b"/b/g").unwrap().links, 1);
+    assert_eq!(d.state.lookup().stat(b"/b/g").unwrap().links, 1);
     assert_eq!(d.state.list_trash((0, FileId(0)), 9).len(), 1, "the trash has the deleted name");
     d.state.check();
 }
@@ -308,7 +309,7 @@ fn times_are_set_explicitly_or_by_changes() {
     d.mutate(create("/f", false));
     // The wall clock of `Driver` always says 5.
     let seen = |d: &Driver| {
-        let attr = d.state.stat(b"/f").unwrap();
+        let attr = d.state.lookup().stat(b"/f").unwrap();
         (attr.atime_ns, attr.mtime_ns, attr.ctime_ns)
     };
     assert_eq!(seen(&d), (5, 5, 5));
@@ -329,7 +330,7 @@ fn an_access_time_that_was_set_stays_when_the_file_changes() {
     let mut d = Driver::new();
     let file = attr(&d.mutate(create("/f", false))).file;
     let seen = |d: &Driver, path: &str| {
-        let attr = d.state.stat(path.as_bytes()).unwrap();
+        let attr = d.state.lookup().stat(path.as_bytes()).unwrap();
         (attr.atime_ns, attr.mtime_ns)
     };
     let both = |d: &mut Driver, path: &str| {
@@ -341,7 +342,7 @@ fn an_access_time_that_was_set_stays_when_the_file_changes() {
     let atime = SetTime::Keep;
     let mtime = SetTime::Keep;
     d.mutate(Mutation::SetAttr { path: b"/f".to_vec(), mode, atime, mtime, uid: None, gid: None });
-    assert_eq!(d.state.stat(b"/f").unwrap().mode, 0o640);
+    assert_eq!(d.state.lookup().stat(b"/f").unwrap().mode, 0o640);
     d.mutate(Mutation::ReportWrites { files: vec![WriteReport { file, open: None, mtime_ns: Some(50) }] });
     assert_eq!(seen(&d, "/f"), (9, 50));
     both(&mut d, "/f");
@@ -367,9 +368,9 @@ fn new_inodes_get_the_group_of_a_directory_with_the_set_group_id_bit() {
     d.mutate(Mutation::SetAttr { path: b"/d".to_vec(), mode, atime, mtime, uid: None, gid: Some(99) });
     d.mutate(mkdir("/d/e"));
     d.mutate(create("/d/e/f", false));
-    let e = d.state.stat(b"/d/e").unwrap();
+    let e = d.state.lookup().stat(b"/d/e").unwrap();
     assert_eq!((e.uid, e.gid, e.mode), (7, 99, 0o2755));
-    let f = d.state.stat(b"/d/e/f").unwrap();
+    let f = d.state.lookup().stat(b"/d/e/f").unwrap();
     assert_eq!((f.uid, f.gid, f.mode), (0, 99, 0o644));
 }
 
@@ -393,8 +394,8 @@ fn extended_attributes_are_bounded_and_kept_by_snapshots() {
     assert_eq!(code(&d.mutate(set("user.b", Some(big.clone()), None))), Some(Code::AttributesTooBig));
     assert_eq!(code(&d.mutate(set("user.a", Some(big), None))), None);
     assert_eq!(code(&d.mutate(set("user.a", Some(vec![3]), None))), None);
-    assert_eq!(d.state.xattrs(b"/d").unwrap(), vec![(b"user.a".to_vec(), vec![3])]);
-    assert_eq!(d.state.xattrs(b"/d/.snapshot/s").unwrap(), vec![(b"user.a".to_vec(), vec![1])]);
+    assert_eq!(d.state.trees().xattrs(b"/d").unwrap(), vec![(b"user.a".to_vec(), vec![3])]);
+    assert_eq!(d.state.trees().xattrs(b"/d/.snapshot/s").unwrap(), vec![(b"user.a".to_vec(), vec![1])]);
     let read = d.reread();
     assert_eq!(read.xattrs(b"/d").unwrap(), vec![(b"user.a".to_vec(), vec![3])]);
     assert_eq!(read.xattrs(b"/d/.snapshot/s").unwrap(), vec![(b"user.a".to_vec(), vec![1])]);
@@ -419,8 +420,8 @@ fn access_control_lists_are_inherited_and_agree_with_the_mode() {
         there: None,
     };
     let has = |d: &Driver, path: &str| {
-        let attr = d.state.stat(path.as_bytes()).unwrap();
-        (attr.mode, attr.device, d.state.xattrs(path.as_bytes()).unwrap())
+        let attr = d.state.lookup().stat(path.as_bytes()).unwrap();
+        (attr.mode, attr.device, d.state.trees().xattrs(path.as_bytes()).unwrap())
     };
     assert_eq!(code(&d.mutate(set("/d", default, vec![1]))), Some(Code::BadArgument));
     assert_eq!(code(&d.mutate(set("/d", default, acl([7, 6, 5, 7, 0])))), None);
@@ -467,10 +468,11 @@ fn a_listing_with_attributes_equals_a_lookup_of_each_entry() {
     d.mutate(Mutation::SetXattr { path, name, value, there: None });
     d.mutate(Mutation::Snapshot { path: b"/d".to_vec(), name: b"s".to_vec() });
     for (dir, live) in [("/d", true), ("/d/.snapshot/s", false)] {
-        let page = |after: &[u8], limit| match d.state.list_plus(dir.as_bytes(), after, limit).unwrap() {
-            MasterReply::EntriesPlus { entries, more } => (entries, more),
-            other => panic!("{other:?}"),
-        };
+        let page =
+            |after: &[u8], limit| match d.state.lookup().list_plus(dir.as_bytes(), after, limit).unwrap() {
+                MasterReply::EntriesPlus { entries, more } => (entries, more),
+                other => panic!("{other:?}"),
+            };
         let (entries, more) = page(b"", 2);
         assert!(more && !page(b"b", 2).1);
         for entry in entries.into_iter().chain(page(b"b", 2).0) {
@@ -483,7 +485,7 @@ fn a_listing_with_attributes_equals_a_lookup_of_each_entry() {
             assert_eq!(entry.has_xattrs, entry.name == b"c");
         }
     }
-    assert_eq!(d.state.list_plus(b"/d/b", b"", 1).unwrap_err().code, Code::NotADirectory);
+    assert_eq!(d.state.lookup().list_plus(b"/d/b", b"", 1).unwrap_err().code, Code::NotADirectory);
 }
 
 #[test]
@@ -502,10 +504,12 @@ fn a_write_to_a_hole_adds_a_chunk_there() {
     assert_eq!(code(&d.mutate(fill(200 * MIB + 5))), Some(Code::BeyondEnd));
     let first = chunk(d.mutate(fill(0)));
     assert_eq!((first.index, first.start, first.length), (0, 0, 64 * MIB));
-    let MasterReply::Layout { chunks, .. } = d.state.layout(file, 0, 100).unwrap() else { panic!() };
+    let MasterReply::Layout { chunks, .. } = d.state.contents().layout(file, 0, 100).unwrap() else {
+        panic!()
+    };
     let lengths: Vec<u64> = chunks.iter().map(|c| c.length / MIB).collect();
     assert_eq!(lengths, [64, 64, 64, 8]);
-    assert_eq!(d.state.stat(b"/f").unwrap().length, 200 * MIB + 5);
+    assert_eq!(d.state.lookup().stat(b"/f").unwrap().length, 200 * MIB + 5);
     d.state.check();
 }
 
@@ -526,7 +530,9 @@ fn chunks_can_be_punched_out_of_a_file() {
     let open = d.mutate(Mutation::AddChunk { file, index: 4, declare: None, near: near() });
     let open = chunk(open).config.handle;
     let parts = |d: &Driver| {
-        let MasterReply::Layout { chunks, .. } = d.state.layout(file, 0, 100).unwrap() else { panic!() };
+        let MasterReply::Layout { chunks, .. } = d.state.contents().layout(file, 0, 100).unwrap() else {
+            panic!()
+        };
         chunks.iter().map(|c| (c.config.handle, c.start / MIB, c.length / MIB)).collect::<Vec<_>>()
     };
     let hole = ChunkHandle::HOLE;
@@ -544,15 +550,15 @@ fn chunks_can_be_punched_out_of_a_file() {
         "adjacent holes are merged"
     );
     assert_eq!(punch(&filled), [(hole, 0, 256), all[4]]);
-    assert!(filled.iter().all(|handle| d.state.chunk(*handle).is_none()), "the chunks are deleted");
+    assert!(filled.iter().all(|handle| d.state.storage().chunk(*handle).is_none()), "the chunks are deleted");
     // A snapshot keeps the chunks that it needs. The primary learns of the punched hole all the same, even if
     // the client does not tell it.
     let again = chunk(d.mutate(Mutation::FillHole { file, offset: 0, near: near() })).config;
     d.mutate(Mutation::Snapshot { path: b"/".into(), name: b"s".into() });
-    let heard = d.state.truncations_for(again.primary, 1, TruncationCursor { term: 1, number: 0 }).0;
+    let heard = d.state.caches().truncations_for(again.primary, 1, TruncationCursor { term: 1, number: 0 }).0;
     d.mutate(Mutation::Punch { file, chunks: vec![again.handle] });
-    assert!(d.state.chunk(again.handle).is_some());
-    assert_eq!(d.state.truncations_for(again.primary, 1, heard).1, Some(vec![again.handle]));
+    assert!(d.state.storage().chunk(again.handle).is_some());
+    assert_eq!(d.state.caches().truncations_for(again.primary, 1, heard).1, Some(vec![again.handle]));
     d.state.check();
 }
 
@@ -607,7 +613,7 @@ fn an_extension_never_removes_what_others_have_appended() {
     d.mutate(Mutation::AddChunk { file, index: 2, declare: Some(70), near });
     let open = d.mutate(extend(200));
     assert_eq!(code(&open), Some(Code::WrongChunkIndex), "the last chunk is open again");
-    assert!(d.state.chunk(handle).is_some());
+    assert!(d.state.storage().chunk(handle).is_some());
     // A file without chunks.
     let file = attr(&d.mutate(create("/g", false))).file;
     let mut extend = |length| {
@@ -633,16 +639,16 @@ fn change_time(path: &str, mtime_ns: i64) -> Mutation {
 fn attributes_tell_that_a_file_is_being_overwritten() {
     let mut d = Driver::new();
     let [a, b] = ["/a", "/b"].map(|path| attr(&d.mutate(create(path, false))).file);
-    let is_marked = |state: &Metadata, file| state.attr(file).device & OVERWRITING != 0;
-    let before = d.state.attr(a);
+    let is_marked = |state: &Metadata, file| state.lookup().attr(file).device & OVERWRITING != 0;
+    let before = d.state.lookup().attr(a);
     d.mutate(Mutation::Overwriting { file: a, mtime_ns: None });
-    let marked = d.state.attr(a);
+    let marked = d.state.lookup().attr(a);
     assert_eq!(marked.mtime_ns, before.mtime_ns, "a program has set it");
     assert!(marked.ctime_ns > before.ctime_ns && is_marked(&d.state, a) && is_marked(&d.reread(), a));
     assert!(!is_marked(&d.state, b));
     d.ahead_ns += OVERWRITING_MS * 1_000_000 / 2;
     d.mutate(Mutation::Overwriting { file: b, mtime_ns: Some(77) });
-    assert_eq!(d.state.attr(b).mtime_ns, 77);
+    assert_eq!(d.state.lookup().attr(b).mtime_ns, 77);
     d.mutate(Mutation::Overwriting { file: a, mtime_ns: Some(78) });
     d.ahead_ns += OVERWRITING_MS * 1_000_000 / 2;
     d.mutate(Mutation::Overwriting { file: FileId(99), mtime_ns: None });
@@ -651,21 +657,21 @@ fn attributes_tell_that_a_file_is_being_overwritten() {
     d.mutate(create("/c", false));
     assert_eq!((is_marked(&d.state, a), is_marked(&d.state, b)), (false, false));
     // The last writes may not have been reported.
-    assert_eq!((d.state.attr(a).mtime_ns, d.state.attr(b).mtime_ns), (79, 78));
-    let ended = d.state.attr(a).ctime_ns;
+    assert_eq!((d.state.lookup().attr(a).mtime_ns, d.state.lookup().attr(b).mtime_ns), (79, 78));
+    let ended = d.state.lookup().attr(a).ctime_ns;
     d.mutate(Mutation::Overwriting { file: a, mtime_ns: Some(79) });
-    assert!(d.state.attr(a).ctime_ns > ended, "nothing was written since, but will be");
+    assert!(d.state.lookup().attr(a).ctime_ns > ended, "nothing was written since, but will be");
 
     // The last report of the only writer is final.
     let report = |mtime_ns| Mutation::ReportWrites {
         files: vec![WriteReport { file: a, open: None, mtime_ns: Some(mtime_ns) }],
     };
     d.mutate(report(90));
-    let last = d.state.attr(a);
+    let last = d.state.lookup().attr(a);
     assert_eq!((last.mtime_ns, last.device), (90, 0));
     d.ahead_ns += 2 * OVERWRITING_MS * 1_000_000;
     d.mutate(create("/d", false));
-    assert_eq!(d.state.attr(a), last);
+    assert_eq!(d.state.lookup().attr(a), last);
 
     // If there are several writers, only the end of the time is. It leaves times alone that a program has
     // set.
@@ -682,7 +688,7 @@ fn attributes_tell_that_a_file_is_being_overwritten() {
     d.apply(other(2, change_time("/b", 50)));
     d.ahead_ns += 2 * OVERWRITING_MS * 1_000_000;
     d.mutate(create("/e", false));
-    assert_eq!((d.state.attr(a).mtime_ns, d.state.attr(b).mtime_ns), (103, 50));
+    assert_eq!((d.state.lookup().attr(a).mtime_ns, d.state.lookup().attr(b).mtime_ns), (103, 50));
 }
 
 #[test]
@@ -695,7 +701,8 @@ fn an_overwrite_that_a_primary_reports_changes_the_times_for_all_mounts() {
     let config = chunk.expect("a chunk was requested").config;
     let handle = config.handle;
     d.apply(Command::Seal { handle, epoch: config.epoch, length: 8 });
-    let report = |d: &Driver, store, handle| d.state.decide(&StoreRequest::Overwritten { store, handle });
+    let report =
+        |d: &Driver, store, handle| d.state.contents().decide(&StoreRequest::Overwritten { store, handle });
     let nothing = Ok(Decision::Answer(StoreReply::Done));
     assert_eq!(report(&d, config.primary, handle), nothing, "earlier masters cannot read the entry");
 
@@ -704,13 +711,13 @@ fn an_overwrite_that_a_primary_reports_changes_the_times_for_all_mounts() {
     let secondary = *config.members.iter().find(|store| **store != config.primary).expect("there are three");
     assert_eq!(report(&d, secondary, handle).map_err(|refusal| refusal.code), Err(Code::NotPrimary));
     let Ok(Decision::Propose(command)) = report(&d, config.primary, handle) else { panic!("no entry") };
-    let places = d.state.entries_affected_by_chunk(handle);
+    let places = d.state.caches().entries_affected_by_chunk(handle);
     assert!(places.iter().any(|place| place.inode == Some(file) && place.kind.needs_invalidation()));
     assert!(!d.state.has_no_effect(&command));
-    let before = d.state.attr(file);
+    let before = d.state.lookup().attr(file);
     let since_ns = d.state.clock_ns();
     d.apply(command);
-    let after = d.state.attr(file);
+    let after = d.state.lookup().attr(file);
     assert_eq!((after.mtime_ns, after.ctime_ns), (before.mtime_ns + 1, before.ctime_ns + 1));
     let changed = d.state.answer(None, MasterRequest::ChangedByOthers { client: ClientId(1), since_ns });
     let Ok(MasterReply::ChangedByOthers(changed)) = changed else { panic!("{changed:?}") };
@@ -751,7 +758,7 @@ fn late_reports_of_writes_do_not_undo_later_changes() {
         report(b, in_b, 200, None),
     ];
     assert_eq!(d.mutate(Mutation::ReportWrites { files }), MasterReply::Done);
-    let seen = |path: &[u8]| d.state.stat(path).map(|attr| (attr.length, attr.mtime_ns)).unwrap();
+    let seen = |path: &[u8]| d.state.lookup().stat(path).map(|attr| (attr.length, attr.mtime_ns)).unwrap();
     assert_eq!(seen(b"/a"), (100, 7));
     assert_eq!(seen(b"/b"), (200, 5), "a report without a time changes none");
     assert_eq!(seen(b"/cut").0, 10, "the file was truncated since");
@@ -782,7 +789,10 @@ fn an_open_file_without_a_name_stays_while_its_client_asks_for_it() {
     d.mutate(rename("/new", "/old"));
     let unlinked = attr(&d.mutate(create("/f", false))).file;
     d.mutate(unlink("/f"));
-    assert_eq!(d.state.orphans_among(&[replaced, unlinked, FileId(99), FileId::ROOT]), [replaced, unlinked]);
+    assert_eq!(
+        d.state.trees().orphans_among(&[replaced, unlinked, FileId(99), FileId::ROOT]),
+        [replaced, unlinked]
+    );
     // A file in the trash has to be restored from there, and cannot get a name by its id.
     d.mutate(Mutation::KeepOrphans { files: vec![unlinked] });
     let named = d.mutate(Mutation::Link { from: inode_path(unlinked), to: b"/again".to_vec() });
@@ -790,7 +800,10 @@ fn an_open_file_without_a_name_stays_while_its_client_asks_for_it() {
     for _ in 0..10 {
         d.mutate(Mutation::KeepOrphans { files: vec![replaced, unlinked] });
         expire(&mut d, 5000);
-        assert!(d.state.stat(&inode_path(replaced)).is_ok() && d.state.stat(&inode_path(unlinked)).is_ok());
+        assert!(
+            d.state.lookup().stat(&inode_path(replaced)).is_ok()
+                && d.state.lookup().stat(&inode_path(unlinked)).is_ok()
+        );
         d.state.check();
     }
     // Now no client asks for the files any more.
@@ -800,7 +813,7 @@ fn an_open_file_without_a_name_stays_while_its_client_asks_for_it() {
     for _ in 0..3 {
         expire(&mut d, 5000);
     }
-    assert_eq!(d.state.orphans_among(&[replaced, unlinked]), []);
+    assert_eq!(d.state.trees().orphans_among(&[replaced, unlinked]), []);
     d.state.check();
 }
 
@@ -832,7 +845,7 @@ fn files_without_a_name_that_no_client_holds_are_deleted_soon() {
                 budget: 100,
             });
             d.state.check();
-            (d.state.orphans_among(&files), d.state.has_reclaimable_space())
+            (d.state.trees().orphans_among(&files), d.state.contents().has_reclaimable_space())
         };
         assert_eq!(after(unheld_ms - 1000), (files.to_vec(), true));
         assert_eq!(
@@ -876,7 +889,7 @@ fn without_trash_a_deleted_file_stays_only_while_a_client_has_it_open() {
         });
     };
     go(&mut d, since + 1);
-    assert!(d.state.stat(&inode_path(open)).is_ok(), "a client has it open");
+    assert!(d.state.lookup().stat(&inode_path(open)).is_ok(), "a client has it open");
     assert_eq!(d.state.inode_and_chunk_counts().0, before + 1, "the other files are deleted");
     go(&mut d, u64::MAX);
     assert_eq!(d.state.inode_and_chunk_counts().0, before);
@@ -926,10 +939,10 @@ fn in_a_sticky_directory_only_owners_and_root_remove_entries() {
         for n in 0..6 {
             let mut d = Driver::new();
             let change = changes(&mut d)[n].clone();
-            let before = d.state.stat(b"/d/his").unwrap();
+            let before = d.state.lookup().stat(b"/d/his").unwrap();
             let refused = code(&d.mutate(Mutation::ByUser { user: by, change: change.clone() }));
             assert_eq!(refused, (!may).then_some(Code::NotYours), "{sticky} {dir} {of} {by}: {change:?}");
-            let is_there = d.state.stat(b"/d/his").is_ok_and(|now| now.file == before.file);
+            let is_there = d.state.lookup().stat(b"/d/his").is_ok_and(|now| now.file == before.file);
             assert_eq!(is_there, !may, "{sticky} {dir} {of} {by}: {change:?}");
             d.state.check();
         }

@@ -45,7 +45,7 @@ fn refusals(seed: u64) -> (usize, usize) {
         };
         let one = path();
         let other = path();
-        let file = d.state.stat(&one).map_or(FileId(99_999), |attr| attr.file);
+        let file = d.state.lookup().stat(&one).map_or(FileId(99_999), |attr| attr.file);
         let near = String::new();
         let bucket = BucketRef { path: b"/".to_vec(), s3_key: None };
         let mutation = match rng.random_range(0..25) {
@@ -172,7 +172,7 @@ fn entries_after_refusals(rules: u16) -> [u64; 2] {
     d.mutate(Mutation::SetQuota { path: b"/q".into(), quota: Quota { entries: Some(1), bytes: None } });
     [create("/q/a/b", true), Mutation::Undelete { path: b"/p".into(), to: b"/q/n/p".into() }].map(|change| {
         assert_eq!(code(&d.mutate(change)), Some(Code::QuotaExceeded));
-        d.state.usage_of(b"/q").unwrap().entries
+        d.state.trees().usage_of(b"/q").unwrap().entries
     })
 }
 
@@ -212,13 +212,13 @@ fn files_grow_in_small_steps_when_a_quota_is_almost_used_up() {
         };
         let handle = chunk.unwrap().config.handle;
         d.mutate(Mutation::ReportLength { handle, length: 10 });
-        assert_eq!(d.state.attr(attr.file).chunk_bytes, 64 << 20);
+        assert_eq!(d.state.lookup().attr(attr.file).chunk_bytes, 64 << 20);
         files.push(attr.file);
     }
     d.mutate(Mutation::SetQuota { path: b"/q".into(), quota });
     // Behaves like a writer: fills the last chunk to the length that it was told, then adds another chunk.
     for file in files {
-        let most = d.state.attr(file).chunk_bytes;
+        let most = d.state.lookup().attr(file).chunk_bytes;
         let mut length = 10;
         for index in 1.. {
             length = u64::max(length, most);
@@ -228,7 +228,7 @@ fn files_grow_in_small_steps_when_a_quota_is_almost_used_up() {
             length = most;
         }
     }
-    let used = d.state.usage_of(b"/q").unwrap().bytes;
+    let used = d.state.trees().usage_of(b"/q").unwrap().bytes;
     assert!((max - (1 << 20)..=max + (1 << 20)).contains(&used), "{used}");
 }
 
@@ -245,7 +245,7 @@ fn a_long_file_grows_by_at_most_half_of_what_its_quota_has_left() {
     let MasterReply::Chunk(last) = d.mutate(add) else { panic!() };
     for length in [10, 1 << 20, 3 << 20] {
         d.mutate(Mutation::ReportLength { handle: last.config.handle, length });
-        let most = d.state.attr(attr.file).chunk_bytes;
+        let most = d.state.lookup().attr(attr.file).chunk_bytes;
         assert!((length..=length + (10 << 20)).contains(&most), "{most} with {length}");
         assert!(!most.is_multiple_of(CHUNK_BYTES_UNIT), "{most} could be a policy's");
     }

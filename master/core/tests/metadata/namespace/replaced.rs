@@ -74,27 +74,27 @@ fn new_contents_leave_owner_mode_attributes_and_other_names_as_they_are() {
     let name = b"user.x".to_vec();
     let value = Some(b"1".to_vec());
     d.mutate(Mutation::SetXattr { path, name, value, there: None });
-    let before = d.state.stat(b"/d/a").unwrap();
+    let before = d.state.lookup().stat(b"/d/a").unwrap();
 
     assert_eq!(put(&mut d, "/e/c"), None);
-    let now = ["/d/a", "/d/b", "/e/c"].map(|path| d.state.stat(path.as_bytes()).unwrap());
+    let now = ["/d/a", "/d/b", "/e/c"].map(|path| d.state.lookup().stat(path.as_bytes()).unwrap());
     assert!(now[0].file != before.file && now.iter().all(|attr| attr.file == now[0].file));
     assert_eq!((now[0].mode, now[0].uid, now[0].gid, now[0].links), (0o4640, 7, 8, 3));
-    assert_eq!(d.state.xattrs(b"/d/a").unwrap(), [(b"user.x".to_vec(), b"1".to_vec())]);
+    assert_eq!(d.state.trees().xattrs(b"/d/a").unwrap(), [(b"user.x".to_vec(), b"1".to_vec())]);
     assert_eq!(trash(&d), [b"/e/c"], "the old contents can be restored");
     d.state.check();
 
     // Only root may write a program that runs with the rights of another user.
     let other = Owner { uid: 9, gid: 9 };
     assert_eq!(put_with(&mut d, "/d/a", 0o6777 | KEEP_ATTRIBUTES, other), None);
-    let now = d.state.stat(b"/d/a").unwrap();
+    let now = d.state.lookup().stat(b"/d/a").unwrap();
     assert_eq!((now.mode, now.uid), (0o640, 7));
 
     // Programs of earlier builds want the mode that they send, and only for this name.
     assert_eq!(put_with(&mut d, "/d/a", 0o600, other), None);
-    let secret = d.state.stat(b"/d/a").unwrap();
+    let secret = d.state.lookup().stat(b"/d/a").unwrap();
     assert_eq!((secret.mode, secret.uid, secret.links), (0o600, 9, 1));
-    assert_eq!(d.state.stat(b"/d/b").unwrap().file, now.file);
+    assert_eq!(d.state.lookup().stat(b"/d/b").unwrap().file, now.file);
     d.state.check();
     d.reread();
 }

@@ -42,8 +42,8 @@ fn each_name_of_a_deleted_file_is_found_by_its_old_path_and_restored() {
         for path in [first].into_iter().chain(others) {
             assert_eq!(undelete(&mut d, path), None, "{path} after {first}");
         }
-        assert_eq!(d.state.stat(b"/p/a").unwrap(), d.state.stat(b"/p/b").unwrap());
-        assert_eq!(d.state.stat(b"/p/a").unwrap().links, 2);
+        assert_eq!(d.state.lookup().stat(b"/p/a").unwrap(), d.state.lookup().stat(b"/p/b").unwrap());
+        assert_eq!(d.state.lookup().stat(b"/p/a").unwrap().links, 2);
         d.state.check();
     }
 }
@@ -111,7 +111,7 @@ fn a_file_stays_until_its_last_name_leaves_the_trash() {
         let before = ExpiryCutoffs { trash_ns: entry.log_ns + 1, ..Default::default() };
         d.apply(Command::Expire { before, budget: 1 });
         d.state.check();
-        assert_eq!(d.state.stat(&common::wire::path::inode_path(file)).is_ok(), is_there);
+        assert_eq!(d.state.lookup().stat(&common::wire::path::inode_path(file)).is_ok(), is_there);
     }
     // A name that has expired does not matter to a file that has another one.
     d.mutate(create("/kept", false));
@@ -121,7 +121,7 @@ fn a_file_stays_until_its_last_name_leaves_the_trash() {
         before: ExpiryCutoffs { trash_ns: u64::MAX, ..Default::default() },
         budget: 9,
     });
-    assert_eq!((paths(&d).len(), d.state.stat(b"/kept").unwrap().links), (0, 1));
+    assert_eq!((paths(&d).len(), d.state.lookup().stat(b"/kept").unwrap().links), (0, 1));
     d.state.check();
 }
 
@@ -153,10 +153,10 @@ fn the_change_time_of_a_file_never_goes_back_when_a_deleted_directory_with_anoth
         let mtime = SetTime::At(1);
         d.mutate(Mutation::SetAttr { path: "/old".into(), mode: None, atime, mtime, uid: None, gid: None });
         d.mutate(Mutation::Unlink { path: "/old".into(), recursive: true, only: ExpectedKind::Anything });
-        assert_eq!(d.state.stat(b"/kept/a").unwrap().links, 2);
+        assert_eq!(d.state.lookup().stat(b"/kept/a").unwrap().links, 2);
         let before = ExpiryCutoffs { trash_ns: u64::MAX, ..Default::default() };
         d.apply(Command::Expire { before, budget: 10 });
-        let attr = d.state.stat(b"/kept/a").unwrap();
+        let attr = d.state.lookup().stat(b"/kept/a").unwrap();
         assert_eq!(attr.links, 1);
         attr.ctime_ns
     };

@@ -285,7 +285,7 @@ fn survivors_of_a_wrong_clock(ahead_ns: i64) -> [bool; 2] {
             o.d.apply(Command::ScheduledSnapshot { directory, interval, name: name.into() });
         }
     }
-    let all = o.d.state.snapshots_of(None, ClusterId(1), o.id("/b"), o.d.wall_ns).unwrap();
+    let all = o.d.state.trees().snapshots_of(None, ClusterId(1), o.id("/b"), o.d.wall_ns).unwrap();
     [o.keys("").len() == 3, all.snapshots.iter().any(|snapshot| snapshot.name == b"first")]
 }
 

@@ -17,7 +17,11 @@ impl Objects {
     }
 
     fn recalled_by(&self, request: &MasterRequest) -> Option<FileId> {
-        self.d.state.delegation_conflict(Requester::Other, request).map(|conflict| conflict.directory)
+        self.d
+            .state
+            .conflicts()
+            .delegation_conflict(Requester::Other, request)
+            .map(|conflict| conflict.directory)
     }
 
     /// The names that mounts must drop before a change.
@@ -25,6 +29,7 @@ impl Objects {
         let places = self
             .d
             .state
+            .caches()
             .affected_entries(mutation)
             .into_iter()
             .filter(|place| place.kind.needs_invalidation());
@@ -74,7 +79,7 @@ fn mounts_drop_new_names_and_the_directories_that_go() {
     assert_eq!(o.dropped(&put("k", parts)), ["k", "u", UPLOADS]);
     assert_eq!(o.dropped(&o.deleting(vec![deletion("x/y/1"), deletion("x/y/3")])), ["1", "3"]);
     assert_eq!(o.dropped(&o.deleting(vec![deletion("x/y/1"), deletion("x/y/2")])), ["1", "2", "y", "x"]);
-    let places = o.d.state.affected_entries(&put("k", Source::Empty));
+    let places = o.d.state.caches().affected_entries(&put("k", Source::Empty));
     assert_eq!((places[0].name.as_deref(), places[0].kind), (Some(&b"b"[..]), CacheEffect::Traversed));
 }
 
@@ -93,7 +98,7 @@ fn deletions_that_together_empty_a_directory_follow_one_another() {
                 Time(1),
                 changes[n].0,
                 &o.d.state,
-                o.d.state.affected_entries(&changes[n].1),
+                o.d.state.caches().affected_entries(&changes[n].1),
                 || false,
             )
             .is_some()
@@ -139,7 +144,7 @@ fn what_lies_outside_a_limit_is_refused_before_mounts_are_disturbed() {
 
     o.bucket.s3_key = None;
     o.use_client("/b/in");
-    let judged = |mut request| refusal(o.d.state.limit_request(&o.by.unwrap(), &mut request));
+    let judged = |mut request| refusal(o.d.state.limits().limit_request(&o.by.unwrap(), &mut request));
     assert_eq!(requests(&o, "out").map(judged), [Some(Code::NoRight); 6]);
     assert_eq!(requests(&o, "in").map(judged), [None; 6]);
 }

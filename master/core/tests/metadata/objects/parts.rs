@@ -36,7 +36,7 @@ impl Objects {
     }
 
     fn chunks(&self, file: FileId) -> Vec<(ChunkHandle, u64)> {
-        let Ok(MasterReply::Layout { chunks, .. }) = self.d.state.layout(file, 0, 1000) else {
+        let Ok(MasterReply::Layout { chunks, .. }) = self.d.state.contents().layout(file, 0, 1000) else {
             panic!("{file}")
         };
         chunks.into_iter().map(|chunk| (chunk.config.handle, chunk.length)).collect()
@@ -75,7 +75,7 @@ fn the_chunks_of_the_parts_become_one_file() {
     o.expire();
     assert_eq!((info.version.length, info.tag, o.chunks(info.version.file)), (50, Some(TAG), chunks));
     assert_eq!(
-        (o.d.state.inode_and_chunk_counts(), o.d.state.usage_of(b"/b").unwrap().bytes),
+        (o.d.state.inode_and_chunk_counts(), o.d.state.trees().usage_of(b"/b").unwrap().bytes),
         ((5, 2, 0), 50)
     );
 }
@@ -197,7 +197,7 @@ fn no_snapshot_loses_a_chunk_to_an_upload() {
 fn overwrite(o: &mut Objects, key: &str, finishes: bool) {
     let chunks = o.stat(key).map_or(vec![], |object| o.chunks(object.attr.file));
     let Some((handle, length)) = chunks.first().copied() else { return };
-    let epoch = o.d.state.config(handle).unwrap().epoch;
+    let epoch = o.d.state.storage().config(handle).unwrap().epoch;
     if let Reply::Store(StoreReply::Fork { to: Some(to), .. }) = o.d.apply(Command::Fork { handle, epoch })
         && finishes
     {

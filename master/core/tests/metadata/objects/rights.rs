@@ -119,7 +119,7 @@ fn the_limits_of_a_gateway_and_of_its_s3_key_both_apply() {
         Some(Code::NoSuchFileId)
     );
     assert_eq!(o.delete_one(Deletion::Unnamed(foreign)), None);
-    assert_eq!(o.d.state.orphans_among(&[foreign]), [foreign]);
+    assert_eq!(o.d.state.trees().orphans_among(&[foreign]), [foreign]);
     o.use_s3_key("/b/in/sub", true);
     o.bucket.path = "/b/in".into();
     assert_eq!([refusal(o.stat("own")), refusal(o.put("sub/a", 5))], [Some(Code::NoRight), None]);

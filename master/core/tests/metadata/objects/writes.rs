@@ -24,7 +24,7 @@ impl Objects {
 
     /// Whether `a` still has its attribute as an object.
     fn has_metadata(&self) -> bool {
-        let all = self.d.state.xattrs(b"/b/a").unwrap();
+        let all = self.d.state.trees().xattrs(b"/b/a").unwrap();
         assert!(all.iter().any(|(name, _)| name == b"user.own"));
         let object = self.stat("a").unwrap();
         let has_some = !object.attributes.is_empty();
@@ -82,13 +82,13 @@ fn version_9_keeps_metadata_and_times_as_it_did() {
     let mut d = Driver::at_rules(9);
     d.mutate(create("/a", false));
     d.mutate(set_xattr("/a", b"user.s3.m", b"old"));
-    let file = d.state.stat(b"/a").unwrap().file;
+    let file = d.state.lookup().stat(b"/a").unwrap().file;
     d.mutate(Mutation::Truncate { file, length: 5 });
     d.mutate(report(file, Some(9 * SECOND_NS)));
     d.mutate(report(file, Some(7)));
-    let attr = d.state.attr(file);
+    let attr = d.state.lookup().attr(file);
     assert_eq!((attr.mtime_ns, attr.device), (9 * SECOND_NS + 1, 0));
-    assert_eq!(d.state.xattrs(b"/a").unwrap().len(), 1);
+    assert_eq!(d.state.trees().xattrs(b"/a").unwrap().len(), 1);
 }
 
 #[test]
@@ -115,9 +115,9 @@ fn a_write_replaces_the_time_of_a_clock_that_was_far_ahead() {
     o.other(create("/b/a", false));
     let file = o.id("/b/a");
     o.other(report(file, Some(9 * SECOND_NS)));
-    let old = o.d.state.attr(file);
+    let old = o.d.state.lookup().attr(file);
     o.other(report(file, Some(SECOND_NS)));
-    let new = o.d.state.attr(file);
+    let new = o.d.state.lookup().attr(file);
     assert_eq!((new.mtime_ns, new.ctime_ns), (SECOND_NS, old.ctime_ns + 1));
 }
 

@@ -8,8 +8,13 @@ use master_core::{RULES, survey_policies};
 const PAGE_STEPS: usize = 20;
 
 fn survey(d: &Driver, proposed: Option<Policy>, from: FileId) -> SurveyPage {
-    survey_policies(&d.state, &PolicySurvey { directory: id(d, "/scratch"), proposed, from }, 0, PAGE_STEPS)
-        .unwrap()
+    survey_policies(
+        d.state.contents(),
+        &PolicySurvey { directory: id(d, "/scratch"), proposed, from },
+        0,
+        PAGE_STEPS,
+    )
+    .unwrap()
 }
 
 /// Changes the replication of `/scratch`, and returns the files that adopt it.

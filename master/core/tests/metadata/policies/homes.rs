@@ -33,7 +33,7 @@ fn belongs_to_keep(d: &Driver, handle: ChunkHandle) -> bool {
         shown_path(d, handle).unwrap().starts_with("/keep"),
         policy.replication == Some(3),
         tiers.cold_policy.is_some(),
-        erasure_report(&state, &path()).unwrap().policy.is_some(),
+        erasure_report(state.contents(), &path()).unwrap().policy.is_some(),
         bytes(d, "/scratch") == 0,
     ];
     assert_eq!(answers, [answers[0]; 5]);
@@ -81,7 +81,7 @@ fn a_file_leaves_a_deleted_tree_and_returns_when_that_is_restored() {
     done(&mut d, rename("/keep/a/f", "/keep/b/other"));
     done(&mut d, remove("/keep"));
     assert!(!belongs_to_keep(&d, handle));
-    assert_eq!(d.state.accounts(None, FileId(0), 1, 0).cluster.unwrap().files, FILE_BYTES);
+    assert_eq!(d.state.trees().accounts(None, FileId(0), 1, 0).cluster.unwrap().files, FILE_BYTES);
     done(&mut d, undelete("/keep"));
     assert!(belongs_to_keep(&d, handle));
 }
@@ -93,7 +93,8 @@ fn a_lost_file_is_listed_by_its_live_name_in_each_version() {
         let handle = put(&mut d, "/scratch/f");
         done(&mut d, link("/scratch/f", "/keep/f"));
         done(&mut d, remove("/scratch"));
-        let impact = d.state.impact_of_losing(d.state.chunk(handle).unwrap().primary).unwrap();
+        let impact =
+            d.state.contents().impact_of_losing(d.state.storage().chunk(handle).unwrap().primary).unwrap();
         assert_eq!(impact.loss.items[0].path, Some("/keep/f".into()));
     }
 }
@@ -105,7 +106,7 @@ fn new_contents_get_the_replicas_of_their_path_and_a_linked_file_loses_none() {
     done(&mut d, link("/scratch/f", "/keep/f"));
     let replicas = |d: &mut Driver, path| {
         let handle = put(d, path);
-        d.state.config(handle).unwrap().members.len()
+        d.state.storage().config(handle).unwrap().members.len()
     };
     assert_eq!(["/scratch/f", "/keep/f", "/scratch/f"].map(|path| replicas(&mut d, path)), [1, 3, 3]);
     done(&mut d, remove("/keep/f"));
@@ -120,7 +121,7 @@ fn a_put_through_a_scratch_link_gets_the_whole_policy_of_the_home() {
     done(&mut d, rename("/scratch/f", "/keep/f"));
     done(&mut d, link("/keep/f", "/scratch/f"));
     let handle = put(&mut d, "/scratch/f");
-    assert_eq!(d.state.config(handle).unwrap().members.len(), 3);
+    assert_eq!(d.state.storage().config(handle).unwrap().members.len(), 3);
 }
 
 #[test]

@@ -25,7 +25,8 @@ fn directory_of(path: &str) -> &str {
 }
 
 fn walk(d: &Driver, directory: &str, names: &mut Names) {
-    let Ok(MasterReply::Entries { entries, .. }) = d.state.list(directory.as_bytes(), b"", 1000) else {
+    let Ok(MasterReply::Entries { entries, .. }) = d.state.lookup().list(directory.as_bytes(), b"", 1000)
+    else {
         panic!()
     };
     for entry in entries {
@@ -83,7 +84,7 @@ impl Run {
     }
 
     fn put(&mut self, path: &str) {
-        let old = self.d.state.stat(path.as_bytes()).ok().filter(|old| old.links > 1);
+        let old = self.d.state.lookup().stat(path.as_bytes()).ok().filter(|old| old.links > 1);
         let floor = old.map_or(0, |old| {
             let handle = self.chunks[&old.file];
             wish(&self.d, handle).max(replication_at(&shown_path(&self.d, handle).unwrap()))
@@ -96,7 +97,7 @@ impl Run {
     }
 
     fn rename(&mut self, from: &str, to: &str) {
-        let Ok(attr) = self.d.state.stat(from.as_bytes()) else { return };
+        let Ok(attr) = self.d.state.lookup().stat(from.as_bytes()) else { return };
         let home = |d: &Driver| directory_of(&shown_path(d, self.chunks[&attr.file]).unwrap()).to_owned();
         let before = home(&self.d);
         let names = &self.names[&attr.file];

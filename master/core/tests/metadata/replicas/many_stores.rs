@@ -42,7 +42,7 @@ impl Cell {
     }
 
     fn add_server(&mut self, rack: &str, stores: usize, used: u64) {
-        let first = self.state.stores().len();
+        let first = self.state.storage().stores().len();
         for n in first..first + stores {
             self.apply(Command::Register(Register { server_uuid: first as u128, ..register(n, rack, used) }));
         }
@@ -71,7 +71,7 @@ impl Cell {
             cell.add_server(&format!("small{rack}"), rng.random_range(1..3), 0);
         }
         let second = [0.0, 0.1, 0.5][rng.random_range(0..3)];
-        while cell.state.stores().len() < stores {
+        while cell.state.storage().stores().len() < stores {
             let rack = if rng.random_bool(second) { "second" } else { "first" };
             cell.add_server(rack, rng.random_range(1..=5), 0);
         }
@@ -80,11 +80,11 @@ impl Cell {
 
     /// A random change of the stores.
     fn disturb(&mut self, rng: &mut StdRng) {
-        let count = self.state.stores().len() as u32;
+        let count = self.state.storage().stores().len() as u32;
         // The small racks have the lowest ids.
         let last = if rng.random_bool(0.3) { 8 } else { count };
         let store = StoreId(rng.random_range(1..=last));
-        let record = self.state.store(store).expect("ids have no gaps").clone();
+        let record = self.state.storage().store(store).expect("ids have no gaps").clone();
         match (rng.random_range(0..6), record.session()) {
             (0, Some(session)) => _ = self.apply(Command::StoreDown { store, session }),
             (0 | 1, _) => _ = self.apply(Command::Register(record.register)),
@@ -118,16 +118,18 @@ fn a_sample_finds_as_many_servers_and_racks_as_all_stores_have() {
             let label = ["", "", "s", "first", "ssd"][rng.random_range(0..5)];
             let is_usable = |(id, store): &(StoreId, &StoreRecord)| {
                 store.session().is_some()
-                    && !state.stores().is_drained(*id)
+                    && !state.storage().stores().is_drained(*id)
                     && has_space(store.register.capacity, store.register.used, CHUNK_BYTES_MAX)
-                    && (store.register.rack.starts_with(label) || state.stores().label(*id) == label)
+                    && (store.register.rack.starts_with(label)
+                        || state.storage().stores().label(*id) == label)
             };
-            let usable: BTreeMap<_, _> = state.all_stores().filter(is_usable).collect();
+            let usable: BTreeMap<_, _> = state.storage().all_stores().filter(is_usable).collect();
             let replicas = rng.random_range(1..=5);
             let salt = rng.random();
             let request =
                 PlacementRequest { replicas, chunk_bytes: CHUNK_BYTES_MAX, label, client_rack: "", salt };
-            let chosen: Vec<&StoreRecord> = place(state, &request).iter().map(|id| usable[id]).collect();
+            let chosen: Vec<&StoreRecord> =
+                place(state.storage(), state.step(), &request).iter().map(|id| usable[id]).collect();
             let all: Vec<&StoreRecord> = usable.into_values().collect();
             let servers =
                 |of: &[&StoreRecord]| of.iter().map(|s| s.server).collect::<BTreeSet<ServerId>>().len();
@@ -170,9 +172,9 @@ fn samples_spread_chunks_evenly_and_keep_the_scatter_width() {
     (0..30).for_each(|server| cell.add_server(&format!("r{}", server % 5), 4, 0));
     let mut replicas = BTreeMap::<StoreId, u32>::new();
     (0..2000).flat_map(|_| cell.chunk()).for_each(|id| *replicas.entry(id).or_default() += 1);
-    for (id, _) in cell.state.all_stores() {
+    for (id, _) in cell.state.storage().all_stores() {
         assert!((40..=60).contains(&replicas[&id]), "{id} has {} replicas instead of 50", replicas[&id]);
-        let width = cell.state.scatter_width(id);
+        let width = cell.state.storage().scatter_width(id);
         assert!(width <= SCATTER_WIDTH + 2, "{id} shares chunks with {width} stores");
     }
 }

@@ -33,9 +33,11 @@ fn add_chunk(d: &mut Driver) -> ChunkHandle {
 
 /// Adds an empty disk to the server of a store.
 fn add_disk(d: &mut Driver, beside: StoreId) -> StoreId {
-    let other = d.state.store(beside).unwrap().register.clone();
-    let disk =
-        Register { server_uuid: other.server_uuid, ..register(d.state.stores().len(), &other.rack, 0) };
+    let other = d.state.storage().store(beside).unwrap().register.clone();
+    let disk = Register {
+        server_uuid: other.server_uuid,
+        ..register(d.state.storage().stores().len(), &other.rack, 0)
+    };
     let Reply::Store(StoreReply::Registered { store, .. }) = d.apply(Command::Register(disk)) else {
         panic!()
     };
@@ -46,21 +48,21 @@ fn add_disk(d: &mut Driver, beside: StoreId) -> StoreId {
 fn adopt(d: &mut Driver, handle: ChunkHandle, replication: u8) {
     let policy = Policy { replication: Some(replication), ..Policy::default() };
     d.mutate(Mutation::SetPolicy { path: b"/d".into(), policy });
-    let files = vec![d.state.chunk(handle).unwrap().file];
+    let files = vec![d.state.storage().chunk(handle).unwrap().file];
     assert_eq!(d.mutate(Mutation::AdoptPolicy { files, first: 0 }), MasterReply::Unfinished(vec![]));
 }
 
 fn up(d: &mut Driver, store: StoreId) {
-    d.apply(Command::Register(d.state.store(store).unwrap().register.clone()));
+    d.apply(Command::Register(d.state.storage().store(store).unwrap().register.clone()));
 }
 
 fn down(d: &mut Driver, store: StoreId) {
-    d.apply(Command::StoreDown { store, session: d.state.stores().session_of(store).unwrap() });
+    d.apply(Command::StoreDown { store, session: d.state.storage().stores().session_of(store).unwrap() });
 }
 
 /// Makes a store the primary, and returns the new epoch.
 fn lead(d: &mut Driver, handle: ChunkHandle, store: StoreId) -> Epoch {
-    let epoch = d.state.config(handle).unwrap().epoch;
+    let epoch = d.state.storage().config(handle).unwrap().epoch;
     d.apply(Command::Reconfigure { handle, epoch, remove: vec![], primary: Some(store) });
     epoch.next()
 }
@@ -73,7 +75,7 @@ fn refusal(d: &mut Driver, command: Command) -> Option<Code> {
 }
 
 fn join(d: &Driver, handle: ChunkHandle) -> Command {
-    let repair = d.state.repair(handle).unwrap();
+    let repair = d.state.storage().repair(handle).unwrap();
     Command::Join { handle, epoch: repair.epoch, replica: repair.target, attempt: repair.attempt }
 }
 
@@ -82,7 +84,8 @@ fn join(d: &Driver, handle: ChunkHandle) -> Command {
 fn follow_plan(d: &mut Driver, handle: ChunkHandle) -> (Vec<u32>, usize) {
     let mut most = 0;
     for _ in 0..20 {
-        let mut stores: Vec<u32> = d.state.config(handle).unwrap().members.iter().map(|id| id.0).collect();
+        let mut stores: Vec<u32> =
+            d.state.storage().config(handle).unwrap().members.iter().map(|id| id.0).collect();
         most = most.max(stores.len());
         let command = match d.plan(handle) {
             Plan::Step(..) => d.planned(handle),
@@ -94,9 +97,13 @@ fn follow_plan(d: &mut Driver, handle: ChunkHandle) -> (Vec<u32>, usize) {
             }
         };
         assert_eq!(refusal(d, command), None);
-        for store in d.state.all_stores().map(|(id, _)| id).collect::<Vec<_>>() {
-            if let Some(session) = d.state.stores().session_of(store) {
-                d.apply(Command::Confirmed { store, session, removals: d.state.removals_for(store, 10).0 });
+        for store in d.state.storage().all_stores().map(|(id, _)| id).collect::<Vec<_>>() {
+            if let Some(session) = d.state.storage().stores().session_of(store) {
+                d.apply(Command::Confirmed {
+                    store,
+                    session,
+                    removals: d.state.storage().removals_for(store, 10).0,
+                });
             }
         }
     }
@@ -108,11 +115,11 @@ fn a_replica_moves_to_a_new_disk_of_its_server_in_one_entry() {
     let mut d = with_racks(&["a", "b", "c"], 3, "");
     let handle = add_chunk(&mut d);
     assert_eq!(d.plan(handle), Plan::NoFlaw);
-    let primary = d.state.config(handle).unwrap().primary;
+    let primary = d.state.storage().config(handle).unwrap().primary;
     let target = add_disk(&mut d, primary);
     // Only a primary that stays tells the new replica of its epoch. Otherwise a recovery and the scrub would
     // ignore that.
-    let epoch = d.state.config(handle).unwrap().epoch;
+    let epoch = d.state.storage().config(handle).unwrap().epoch;
     let replaces = Some(primary);
     assert_eq!(refusal(&mut d, Command::Copy { handle, epoch, target, replaces }), Some(Code::RepairVoid));
     assert!(matches!(d.plan(handle), Plan::Step(Flaw::Unbalanced, Step::MakePrimary(_))));
@@ -121,9 +128,9 @@ fn a_replica_moves_to_a_new_disk_of_its_server_in_one_entry() {
     d.apply(d.planned(handle));
     d.state = d.reread();
     d.apply(join(&d, handle));
-    let config = d.state.config(handle).unwrap();
+    let config = d.state.storage().config(handle).unwrap();
     assert!(config.members.len() == 3 && config.members.contains(&target) && config.primary != primary);
-    assert!(d.state.removals_for(primary, 10).0.iter().any(|removal| removal.discard));
+    assert!(d.state.storage().removals_for(primary, 10).0.iter().any(|removal| removal.discard));
     assert_eq!(d.plan(handle), Plan::NoFlaw);
 }
 
@@ -150,17 +157,17 @@ fn a_swap_that_would_leave_too_few_live_replicas_is_refused_for_good() {
     add_disk(&mut d, StoreId(1));
     d.apply(d.planned(handle));
     down(&mut d, StoreId(2));
-    let before = d.state.config(handle);
+    let before = d.state.storage().config(handle);
     let late = join(&d, handle);
     assert_eq!(refusal(&mut d, late), Some(Code::RepairVoid));
-    assert_eq!((d.state.config(handle), d.state.moving_chunks().next()), (before, None));
+    assert_eq!((d.state.storage().config(handle), d.state.storage().moving_chunks().next()), (before, None));
 }
 
 #[test]
 fn a_replaced_disk_of_one_of_two_servers_gets_the_replicas_of_the_dead_one() {
     let mut d = with_racks(&["a", "b"], 2, "");
     let handle = add_chunk(&mut d);
-    let primary = d.state.config(handle).unwrap().primary;
+    let primary = d.state.storage().config(handle).unwrap().primary;
     down(&mut d, primary);
     add_disk(&mut d, primary);
     assert_eq!(follow_plan(&mut d, handle), (vec![3 - primary.0, 3], 2));
@@ -254,7 +261,7 @@ fn a_drained_server_gets_the_replicas_that_no_other_can_take_until_it_is_empty()
 fn health_names_a_label_whose_stores_are_full() {
     let mut d = with_racks(&["ssd", "ssd", "hdd", "hdd", "hdd"], 2, "ssd");
     let full = |d: &Driver| {
-        let problems = d.state.health().report(&LeaderView::default()).problems;
+        let problems = HealthCheck::new(&d.state).report(&LeaderView::default()).problems;
         problems.into_iter().find(|problem| problem.code == "SPACE_FULL").map(|problem| problem.items)
     };
     assert_eq!(full(&d), None);

@@ -21,7 +21,7 @@ fn chunk_of(mut d: Driver, replicas: u8, servers: usize) -> (Driver, ChunkConfig
 }
 
 fn down(d: &mut Driver, id: StoreId) {
-    let session = d.state.store(id).unwrap().session().unwrap();
+    let session = d.state.storage().store(id).unwrap().session().unwrap();
     d.apply(Command::StoreDown { store: id, session });
 }
 
@@ -37,7 +37,7 @@ fn done(d: &mut Driver, command: Command) -> Result<Option<ChunkConfig>, Code> {
 /// The configuration after the joining replica has copied the chunk.
 fn joined(d: &mut Driver, config: &ChunkConfig) -> ChunkConfig {
     let ChunkConfig { handle, epoch, .. } = *config;
-    let repair = d.state.repair(handle).unwrap();
+    let repair = d.state.storage().repair(handle).unwrap();
     let join = Command::Join { handle, epoch, replica: repair.target, attempt: repair.attempt };
     done(d, join).unwrap().unwrap()
 }

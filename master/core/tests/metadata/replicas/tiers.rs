@@ -45,11 +45,15 @@ fn add_file(d: &mut Driver, path: &str) -> (FileId, ChunkHandle) {
 fn settle(d: &mut Driver, handle: ChunkHandle) -> String {
     for _ in 0..20 {
         if d.plan(handle) == Plan::NoFlaw {
-            let members = d.state.config(handle).unwrap().members;
-            return members.iter().map(|id| d.state.stores().label(*id)).collect::<Vec<_>>().join(" ");
+            let members = d.state.storage().config(handle).unwrap().members;
+            return members
+                .iter()
+                .map(|id| d.state.storage().stores().label(*id))
+                .collect::<Vec<_>>()
+                .join(" ");
         }
         d.apply(d.planned(handle));
-        if let Some(repair) = d.state.repair(handle) {
+        if let Some(repair) = d.state.storage().repair(handle) {
             d.apply(Command::Join {
                 handle,
                 epoch: repair.epoch,
@@ -58,8 +62,8 @@ fn settle(d: &mut Driver, handle: ChunkHandle) -> String {
             });
         }
         for store in (1..=6).map(StoreId) {
-            let session = d.state.stores().session_of(store).unwrap();
-            let (removals, _) = d.state.removals_for(store, 100);
+            let session = d.state.storage().stores().session_of(store).unwrap();
+            let (removals, _) = d.state.storage().removals_for(store, 100);
             d.apply(Command::Confirmed { store, session, removals });
         }
     }
@@ -149,8 +153,9 @@ fn a_new_server_among_full_ones_does_not_get_a_replica_of_each_chunk() {
         let mut d = Driver::at_rules(rules);
         d.servers(&["r"; 60], |n| if n == 0 { 0 } else { CAPACITY / 2 });
         let chunks: Vec<_> = (0..100).map(|n| add_file(&mut d, &format!("/{n}")).1).collect();
-        let on_new =
-            chunks.iter().filter(|handle| d.state.config(**handle).unwrap().members.contains(&StoreId(1)));
+        let on_new = chunks
+            .iter()
+            .filter(|handle| d.state.storage().config(**handle).unwrap().members.contains(&StoreId(1)));
         let count = on_new.count();
         assert!(expected.contains(&count), "{count} of 100 in version {rules}");
     }
@@ -170,8 +175,7 @@ fn existing_chunks_keep_two_replicas_and_those_of_linked_files_all() {
 fn health_warns_of_a_full_cold_label() {
     let mut d = tiered();
     let codes = |d: &Driver| -> Vec<String> {
-        d.state
-            .health()
+        HealthCheck::new(&d.state)
             .report(&LeaderView::default())
             .problems
             .into_iter()

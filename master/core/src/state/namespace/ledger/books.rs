@@ -1,6 +1,6 @@
 //! The tables of the ledger: the charges, the reports of open files, and their sums for each quota.
 
-use crate::namespace::quota::credit::Destination;
+use crate::state::namespace::quota::credit::Destination;
 use crate::tree::totals::Totals;
 use bincode::{Decode, Encode};
 use common::FileId;

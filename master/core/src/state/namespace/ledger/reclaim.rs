@@ -1,20 +1,22 @@
 //! Deletes trash and unfinished puts early. The leader chooses them: here for quotas, and in `crowded.rs` for
 //! full stores. Applying its log entry only checks that clients have had time to report the files as in use.
 
-use crate::namespace::ledger::books::Account;
-use crate::namespace::trash::TrashKey;
+use super::books::Account;
+use crate::Reclaim;
+use crate::state::Step;
+use crate::state::namespace::Namespace;
+use crate::state::namespace::trash::TrashKey;
 use crate::tree::totals::Totals;
-use crate::{Metadata, Reclaim};
 use common::limits::ORPHAN_UNEXTENDED_FULL_MS;
 use common::wire::client_master::Quota;
 use common::{FileId, Mutant};
 
 /// Maximum number of trash entries, of puts, and of open-file reports that one log entry removes.
-pub(super) const RECLAIMED_ITEMS_MAX: usize = 1000;
+pub(crate) const RECLAIMED_ITEMS_MAX: usize = 1000;
 /// Maximum number of abandoned puts that the leader examines at a time, oldest first.
 const SILENT_PUTS_MAX: usize = 10_000;
 
-impl Metadata {
+impl Namespace {
     /// The command that trims each quota's trash and expires old reports, if there is work. `claimed_ns` is
     /// from `report_cutoff_ns`.
     pub fn reclaim_for_quotas(&self, claimed_ns: u64) -> Option<Reclaim> {
@@ -25,7 +27,7 @@ impl Metadata {
     }
 
     /// The oldest entries by which a quota's trash exceeds its limits. The newest entry always stays.
-    pub(super) fn trash_over_quota(&self, quota: FileId, claimed_ns: u64) -> impl Iterator<Item = TrashKey> {
+    pub(crate) fn trash_over_quota(&self, quota: FileId, claimed_ns: u64) -> impl Iterator<Item = TrashKey> {
         let limits = || self.quotas_above(quota).filter_map(|at| self.quotas.get(&at));
         let nearest = |limit: fn(&Quota) -> Option<u64>| limits().find_map(limit);
         let entries_max = nearest(|quota| quota.entries);
@@ -46,14 +48,14 @@ impl Metadata {
     }
 
     /// The puts whose writers should have renewed them since this log time, and have not.
-    pub(super) fn silent_puts(&self, claimed_ns: u64) -> impl Iterator<Item = FileId> {
+    pub(crate) fn silent_puts(&self, claimed_ns: u64) -> impl Iterator<Item = FileId> {
         self.unnamed.puts_before(claimed_ns).take(SILENT_PUTS_MAX)
     }
 
     /// Applies `Command::Reclaim`. This only marks files; `expire` deletes them in bounded steps.
-    pub(crate) fn reclaim(&mut self, reclaim: &Reclaim) {
+    pub(crate) fn reclaim(&mut self, step: Step, reclaim: &Reclaim) {
         let claimed_ns =
-            reclaim.cutoff_ns.min(self.clock_ns.saturating_sub(ORPHAN_UNEXTENDED_FULL_MS * 1_000_000));
+            reclaim.cutoff_ns.min(step.clock_ns.saturating_sub(ORPHAN_UNEXTENDED_FULL_MS * 1_000_000));
         for _ in 0..RECLAIMED_ITEMS_MAX {
             let Some((top, file)) = self.ledger.report_before(claimed_ns) else { break };
             self.ledger.drop_report(top, file);

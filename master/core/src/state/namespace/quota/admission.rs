@@ -1,8 +1,10 @@
 //! Decides whether quotas allow a change. One that does not raise what they count is always allowed.
 
 use super::credit::Destination;
+use crate::Answer;
+use crate::state::Step;
+use crate::state::namespace::Namespace;
 use crate::tree::totals::Totals;
-use crate::{Answer, Metadata};
 use common::{Code, Feature, FileId, Refusal};
 
 /// The usage that a change would remove from and add to a quota.
@@ -37,32 +39,33 @@ impl QuotaDemand<'_> {
     }
 }
 
-impl Metadata {
+impl Namespace {
     /// The quota usage of an inode and everything below it.
-    pub(crate) fn quota_cost(&self, id: FileId) -> Totals {
-        self.tree.subtree_totals(id) + self.attribute_cost(self.tree.attribute_bytes(id))
+    pub(crate) fn quota_cost(&self, step: Step, id: FileId) -> Totals {
+        self.tree.subtree_totals(id) + self.attribute_cost(step, self.tree.attribute_bytes(id))
     }
 
     /// The quota usage of this many bytes of extended attributes.
-    pub(crate) fn attribute_cost(&self, bytes: u64) -> Totals {
-        Totals::of_bytes(if self.rules.has(Feature::Ledger) { bytes } else { 0 })
+    pub(crate) fn attribute_cost(&self, step: Step, bytes: u64) -> Totals {
+        Totals::of_bytes(if step.has(Feature::Ledger) { bytes } else { 0 })
     }
 
     /// The quota usage of all named inodes below a directory.
-    pub(crate) fn usage_below(&self, directory: FileId) -> Totals {
-        self.tree.totals_of(directory) + self.attribute_cost(self.tree.attribute_bytes_below(directory))
+    pub(crate) fn usage_below(&self, step: Step, directory: FileId) -> Totals {
+        self.tree.totals_of(directory) + self.attribute_cost(step, self.tree.attribute_bytes_below(directory))
     }
 
     /// The total usage of a directory's quota, before the credit for replaced data (`credit.rs`).
-    pub(crate) fn quota_usage(&self, quota: FileId) -> Totals {
+    pub(crate) fn quota_usage(&self, step: Step, quota: FileId) -> Totals {
         let sums = self.ledger.sums(quota);
-        self.usage_below(quota) + sums.open_files + sums.active_puts
+        self.usage_below(step, quota) + sums.open_files + sums.active_puts
     }
 
     /// Checks the quotas for a change in a directory that removes `minus` and adds `plus`. `skip` selects
     /// directories whose totals the change does not raise.
     pub(crate) fn within_quotas(
         &self,
+        step: Step,
         directory: FileId,
         minus: Totals,
         plus: Totals,
@@ -72,13 +75,17 @@ impl Metadata {
             return Ok(());
         }
         let demand = QuotaDemand::new(minus, plus);
-        self.tree.upwards(directory).filter(|at| !skip(*at)).try_for_each(|at| self.check_quota(at, &demand))
+        self.tree
+            .upwards(directory)
+            .filter(|at| !skip(*at))
+            .try_for_each(|at| self.check_quota(step, at, &demand))
     }
 
     /// Checks that an inode without a name may get one in a directory, where it adds `plus` and replaces
     /// `minus`.
     pub(crate) fn check_name_quotas(
         &self,
+        step: Step,
         id: FileId,
         directory: FileId,
         minus: Totals,
@@ -91,6 +98,7 @@ impl Metadata {
             let is_charged = self.ledger.charge(id).is_some_and(|charge| charge.quotas.contains(&at));
             let open = if is_charged { self.ledger.booking(id).open_files.totals() } else { Totals::NOTHING };
             self.check_quota(
+                step,
                 at,
                 &QuotaDemand {
                     kind: DemandKind::NewName { directory },
@@ -101,48 +109,53 @@ impl Metadata {
     }
 
     /// Checks that a put of this many bytes may begin.
-    pub(crate) fn check_new_put_quotas(&self, destination: &Destination, bytes: u64) -> Answer<()> {
+    pub(crate) fn check_new_put_quotas(
+        &self,
+        step: Step,
+        destination: &Destination,
+        bytes: u64,
+    ) -> Answer<()> {
         let kind = DemandKind::Put { destination, bytes: 0 };
         let demand = QuotaDemand { kind, ..QuotaDemand::new(Totals::NOTHING, Totals::of_bytes(bytes)) };
-        self.quotas_to_charge(destination.directory())
+        self.quotas_to_charge(step, destination.directory())
             .iter()
-            .try_for_each(|at| self.check_quota(*at, &demand))
+            .try_for_each(|at| self.check_quota(step, *at, &demand))
     }
 
     /// Checks a change of the data or the extended attributes of an inode, with a name or without.
-    pub(crate) fn check_inode_quotas(&self, id: FileId, mut demand: QuotaDemand) -> Answer<()> {
+    pub(crate) fn check_inode_quotas(&self, step: Step, id: FileId, mut demand: QuotaDemand) -> Answer<()> {
         if self.quotas.is_empty() || demand.added.bytes <= demand.freed.bytes {
             return Ok(());
         }
-        self.tree.ancestors(id).try_for_each(|at| self.check_quota(at, &demand))?;
+        self.tree.ancestors(id).try_for_each(|at| self.check_quota(step, at, &demand))?;
         let top = self.tree.top_ancestor(id);
         let Some(charge) = self.ledger.charge(top) else { return Ok(()) };
         if let Some(put) = &charge.put {
             let bytes = self.ledger.booking(id).unfinished_bytes();
-            let after = self.quota_cost(id) + demand.added - demand.freed;
+            let after = self.quota_cost(step, id) + demand.added - demand.freed;
             let plus = Totals { entries: 0, bytes: after.bytes.saturating_sub(bytes) };
             let kind = DemandKind::Put { destination: &put.destination, bytes };
             let demand = QuotaDemand { freed: Totals::NOTHING, added: plus, kind, ..demand };
-            return charge.quotas.iter().try_for_each(|at| self.check_quota(*at, &demand));
+            return charge.quotas.iter().try_for_each(|at| self.check_quota(step, *at, &demand));
         }
-        demand.added.bytes += self.unreported_bytes(id);
-        charge.quotas.iter().try_for_each(|at| self.check_quota(*at, &demand))
+        demand.added.bytes += self.unreported_bytes(step, id);
+        charge.quotas.iter().try_for_each(|at| self.check_quota(step, *at, &demand))
     }
 
     /// The bytes of a deleted file that its quotas do not count, because no client has reported it open.
     /// Quota checks add them when the file grows.
-    pub(super) fn unreported_bytes(&self, id: FileId) -> u128 {
+    pub(super) fn unreported_bytes(&self, step: Step, id: FileId) -> u128 {
         if self.ledger.is_empty() || self.tree.file(id).is_none() || self.unnamed.is_upload(id) {
             return 0;
         }
         let top = self.tree.top_ancestor(id);
         let is_unreported =
             self.ledger.charge(top).is_some() && !self.ledger.open_reports().contains_key(&(top, id));
-        if is_unreported { self.quota_cost(id).bytes } else { 0 }
+        if is_unreported { self.quota_cost(step, id).bytes } else { 0 }
     }
 
     /// Checks the quota of one directory, if it has one.
-    pub(crate) fn check_quota(&self, directory: FileId, demand: &QuotaDemand) -> Answer<()> {
+    pub(crate) fn check_quota(&self, step: Step, directory: FileId, demand: &QuotaDemand) -> Answer<()> {
         let Some(quota) = self.quotas.get(&directory).filter(|_| !self.ledger.waives_limits()) else {
             return Ok(());
         };
@@ -161,11 +174,11 @@ impl Metadata {
         } else {
             Totals::NOTHING
         };
-        let mut before = self.quota_usage(directory) - ignored;
+        let mut before = self.quota_usage(step, directory) - ignored;
         let mut after = before + demand.added - demand.freed;
         let mut entries = quota.entries.filter(|max| after.entries > before.entries.max(*max));
         let mut bytes = quota.bytes.filter(|max| after.bytes > before.bytes.max((*max).into()));
-        if entries.or(bytes).is_some() && self.rules.has(Feature::Ledger) {
+        if entries.or(bytes).is_some() && step.has(Feature::Ledger) {
             let without_puts = before - sums.active_puts;
             before = before - self.quota_credit(directory, demand, Totals::NOTHING);
             after = after - self.quota_credit(directory, demand, demand.added - demand.freed);

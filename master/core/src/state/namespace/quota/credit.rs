@@ -10,7 +10,7 @@
 //! Credit is only computed when a quota would otherwise refuse a change, so it needs no state.
 
 use super::admission::{DemandKind, QuotaDemand};
-use crate::Metadata;
+use crate::state::namespace::Namespace;
 use crate::tree::Tree;
 use crate::tree::inode::NO_PARENT;
 use crate::tree::totals::Totals;
@@ -91,9 +91,9 @@ impl CompetingWrites {
     }
 }
 
-impl Metadata {
+impl Namespace {
     /// The credit of a quota for a change with this demand, after the change has added `added`.
-    pub(super) fn quota_credit(&self, quota: FileId, demand: &QuotaDemand, added: Totals) -> Totals {
+    pub(crate) fn quota_credit(&self, quota: FileId, demand: &QuotaDemand, added: Totals) -> Totals {
         let mut rivals: BTreeMap<Destination, CompetingWrites> = BTreeMap::new();
         let mut entries = 0;
         // Search the quota's own directory first, since it usually is the bucket.

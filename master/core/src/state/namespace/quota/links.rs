@@ -6,8 +6,10 @@
 //! With or without quotas, a file that has a live name does not count in a deleted tree.
 
 use crate::requests::{Description, PathUse, UsedPath};
+use crate::state::Step;
+use crate::state::namespace::Namespace;
 use crate::tree::route;
-use crate::{Answer, Metadata, ROOT};
+use crate::{Answer, ROOT};
 use common::wire::client_master::Mutation;
 use common::wire::objects::Source;
 use common::{Feature, FileId, Refusal};
@@ -17,13 +19,13 @@ use std::collections::BTreeSet;
 /// owning directory until one of their names changes.
 const SEARCHED_NAMES_MAX: usize = 100_000;
 
-impl Metadata {
-    fn has_link_quotas(&self) -> bool {
-        self.rules.has(Feature::LinkQuotas) && !self.quotas.is_empty()
+impl Namespace {
+    fn has_link_quotas(&self, step: Step) -> bool {
+        step.has(Feature::LinkQuotas) && !self.quotas.is_empty()
     }
 
     /// Whether `reassign_links` needs the state from before a change.
-    pub(crate) fn may_move_links(&self, mutation: &Mutation, change: &Description) -> bool {
+    pub(crate) fn may_move_links(&self, step: Step, mutation: &Mutation, change: &Description) -> bool {
         let has_links = |used: &UsedPath| match self.tree.resolve(&used.path) {
             Ok(id) if self.tree.is_directory(id) => {
                 matches!(used.usage, PathUse::Moves | PathUse::RemovesTree)
@@ -31,7 +33,7 @@ impl Metadata {
             Ok(id) => self.tree.link_count(id) > 1,
             Err(_) => false,
         };
-        self.has_link_quotas()
+        self.has_link_quotas(step)
             && match mutation {
                 Mutation::Link { .. } | Mutation::Undelete { .. } => true,
                 Mutation::PutObject(put) => matches!(put.source, Source::Moved { .. }),
@@ -41,9 +43,14 @@ impl Metadata {
 
     /// Gives hard-linked files their owning directory after a change. Given the state `before`, this may
     /// refuse the change, and the caller must then restore that state.
-    pub(crate) fn reassign_links(&mut self, before: Option<&Metadata>, change: &Description) -> Answer<()> {
-        let has_homes = self.rules.has(Feature::Homes);
-        if !has_homes && !self.has_link_quotas() {
+    pub(crate) fn reassign_links(
+        &mut self,
+        step: Step,
+        before: Option<&Namespace>,
+        change: &Description,
+    ) -> Answer<()> {
+        let has_homes = step.has(Feature::Homes);
+        if !has_homes && !self.has_link_quotas(step) {
             return Ok(());
         }
         let renamed = self.tree.changed_inodes().iter().filter(|(_, is_name)| *is_name).map(|(id, _)| *id);
@@ -51,7 +58,7 @@ impl Metadata {
         let has_crossed = |id: &FileId| {
             let is_deleted = || has_homes && self.tree.link_count(*id) == 0;
             let has_other_quotas =
-                |before: &Metadata| before.live_quotas_above(*id) != self.live_quotas_above(*id);
+                |before: &Namespace| before.live_quotas_above(*id) != self.live_quotas_above(*id);
             self.tree.is_directory(*id) && (is_deleted() || before.is_some_and(has_other_quotas))
         };
         let mut files = self.linked_files_in(renamed.iter().copied().filter(has_crossed).collect());
@@ -59,11 +66,11 @@ impl Metadata {
         if has_homes {
             files.iter().for_each(|file| self.tree.move_usage_home(*file));
         }
-        if !self.has_link_quotas() {
+        if !self.has_link_quotas(step) {
             return Ok(());
         }
         if let Some(before) = before {
-            self.admit_links(before, &files, change)?;
+            self.admit_links(step, before, &files, change)?;
         }
         files.into_iter().for_each(|file| self.choose_owning_dir(file));
         Ok(())
@@ -71,8 +78,8 @@ impl Metadata {
 
     /// Gives a restored tree the hard-linked files back that other directories have owned since its deletion.
     /// Where that would change their quotas, `reassign_links` decides.
-    pub(crate) fn return_links_to(&mut self, restored: FileId) {
-        if !self.rules.has(Feature::Homes) {
+    pub(crate) fn return_links_to(&mut self, step: Step, restored: FileId) {
+        if !step.has(Feature::Homes) {
             return;
         }
         for file in self.linked_files_in(vec![restored]) {
@@ -87,8 +94,8 @@ impl Metadata {
 
     /// Makes hard-linked files with a name below this directory count towards its new quota, even if they
     /// exceed it.
-    pub(super) fn reassign_links_in(&mut self, directory: FileId) {
-        if self.has_link_quotas() {
+    pub(super) fn reassign_links_in(&mut self, step: Step, directory: FileId) {
+        if self.has_link_quotas(step) {
             self.linked_files_in(vec![directory]).into_iter().for_each(|file| self.choose_owning_dir(file));
         }
     }
@@ -96,7 +103,8 @@ impl Metadata {
     /// Counts the files that have come under further quotas, and refuses if that is impossible.
     fn admit_links(
         &mut self,
-        before: &Metadata,
+        step: Step,
+        before: &Namespace,
         files: &BTreeSet<FileId>,
         change: &Description,
     ) -> Answer<()> {
@@ -121,9 +129,9 @@ impl Metadata {
             affected.extend(new.difference(&old));
         }
         affected.into_iter().try_for_each(|directory| {
-            let old = before.quota_usage(directory);
-            let new = self.quota_usage(directory);
-            before.within_quotas(directory, old, new, |at| at != directory)
+            let old = before.quota_usage(step, directory);
+            let new = self.quota_usage(step, directory);
+            before.within_quotas(step, directory, old, new, |at| at != directory)
         })
     }
 

@@ -1,6 +1,6 @@
 //! The attempts to add replicas, and the moves of replicas, that are in progress. A new epoch ends them.
 
-use crate::Metadata;
+use crate::state::storage::Storage;
 use bincode::{Decode, Encode};
 use common::limits::COPIES_TO_STORE_MAX;
 use common::{ChunkHandle, Epoch, StoreId};
@@ -110,7 +110,7 @@ impl RepairAttempts {
     }
 }
 
-impl Metadata {
+impl Storage {
     pub fn repairs(&self) -> impl Iterator<Item = (ChunkHandle, RepairAttempt)> {
         self.repairs.tables.repairs.iter().map(|(handle, repair)| (*handle, *repair))
     }

@@ -1,7 +1,8 @@
-//! The jobs in progress that change how a chunk is stored. A chunk has one at a time. `strips` begins and
+//! The jobs in progress that change how a chunk is stored. A chunk has one at a time. `coding` begins and
 //! completes them.
 
-use crate::{JobPlan, Metadata};
+use crate::JobPlan;
+use crate::state::storage::Storage;
 use bincode::{Decode, Encode};
 use common::{ChunkHandle, Epoch, StoreId};
 use imbl::{OrdMap, OrdSet};
@@ -107,7 +108,7 @@ impl CodingJobs {
     }
 }
 
-impl Metadata {
+impl Storage {
     pub fn jobs(&self) -> &OrdMap<ChunkHandle, CodingJob> {
         &self.jobs
     }

@@ -6,15 +6,18 @@
 //! may be of the present one. So old copies are deleted when an epoch begins, and the planner begins one for
 //! those that become needless at other times (`Flaw::Leftover`).
 
-use crate::{ChunkStores, CodingJob, Metadata};
+use crate::state::Step;
+use crate::state::storage::Storage;
+use crate::{ChunkStores, CodingJob};
 use common::limits::MIN_REPLICAS;
 use common::{ChunkHandle, Feature, StoreId};
 
-impl Metadata {
+impl Storage {
     /// The old copies and strips for which a chunk has no use, each as store and handle. `moved_from` is the
     /// store whose replica has just been replaced.
     pub(crate) fn needless_copies(
         &self,
+        step: Step,
         handle: ChunkHandle,
         moved_from: Option<StoreId>,
     ) -> Vec<(StoreId, ChunkHandle)> {
@@ -25,16 +28,22 @@ impl Metadata {
         // Spare the target of a running repair, which can have begun before the takeover that ends a job.
         let joining = self.repair(handle).map(|repair| (repair.target, handle));
         old.retain(|&(store, copy)| {
-            Some((store, copy)) != joining && self.is_needless(store, copy, moved_from)
+            Some((store, copy)) != joining && self.is_needless(step, store, copy, moved_from)
         });
         old
     }
 
-    fn is_needless(&self, store: StoreId, copy: ChunkHandle, moved_from: Option<StoreId>) -> bool {
+    fn is_needless(
+        &self,
+        step: Step,
+        store: StoreId,
+        copy: ChunkHandle,
+        moved_from: Option<StoreId>,
+    ) -> bool {
         let chunk = &self.chunks[&copy.chunk()];
         let holders = self.chunks.holders(chunk);
         let is_up = |id| self.stores.is_up(id);
-        let judges_each = self.rules.has(Feature::NeedlessCopies);
+        let judges_each = step.has(Feature::NeedlessCopies);
         match holders {
             ChunkStores::Strips { stores, .. } => {
                 let successor = copy.position().and_then(|position| stores.get(position).copied());
@@ -58,16 +67,17 @@ impl Metadata {
     /// Orders the deletion of the needless copies of a chunk whose epoch has begun with this entry.
     pub(crate) fn discard_copies_of_earlier_epochs(
         &mut self,
+        step: Step,
         handle: ChunkHandle,
         moved_from: Option<StoreId>,
     ) {
-        self.discard_copies(handle, self.needless_copies(handle, moved_from));
+        self.discard_copies(handle, self.needless_copies(step, handle, moved_from));
     }
 
     /// Orders the deletion of those needless copies that cannot be of the chunk's present epoch.
-    pub(crate) fn discard_old_copies(&mut self, handle: ChunkHandle) {
-        let mut needless = self.needless_copies(handle, None);
-        if self.rules.has(Feature::NeedlessCopies) && self.chunks[&handle].code().is_none() {
+    pub(crate) fn discard_old_copies(&mut self, step: Step, handle: ChunkHandle) {
+        let mut needless = self.needless_copies(step, handle, None);
+        if step.has(Feature::NeedlessCopies) && self.chunks[&handle].code().is_none() {
             needless.retain(|(_, copy)| copy.is_strip());
         }
         self.discard_copies(handle, needless);

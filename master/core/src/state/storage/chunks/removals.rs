@@ -1,7 +1,8 @@
 //! Replicas and strips that have left their chunks: what their stores have to confirm or delete, and where
 //! old copies may be.
 
-use crate::{Answer, Metadata, Stores, require};
+use crate::state::storage::Storage;
+use crate::{Answer, Stores, require};
 use common::wire::chunk_master::{ReplicaRemoval, StoreReply};
 use common::{ChunkHandle, Code, Epoch, Mutant, SessionId, StoreId};
 use imbl::OrdMap;
@@ -167,11 +168,7 @@ impl Removals {
     }
 }
 
-impl Metadata {
-    pub fn removals(&self) -> &Removals {
-        &self.removals
-    }
-
+impl Storage {
     /// Up to `limit` unconfirmed instructions for a store: removals, then deletions. The flag says that no
     /// removal was left out; only then may the store's lease be extended.
     pub fn removals_for(&self, store: StoreId, limit: usize) -> (Vec<ReplicaRemoval>, bool) {
@@ -185,5 +182,18 @@ impl Metadata {
         let deletions = deletions.range(keys_of_store(store)).take(limit - instructions.len());
         instructions.extend(deletions.map(|(key, epoch)| instruction(key.1, *epoch, true)));
         (instructions, all)
+    }
+
+    pub(crate) fn confirm_removals(
+        &mut self,
+        id: StoreId,
+        session: SessionId,
+        removals: &[ReplicaRemoval],
+    ) -> Answer<StoreReply> {
+        self.removals.confirm(&self.stores, id, session, removals)
+    }
+
+    pub(crate) fn drop_deletions_of_lost_stores(&mut self, budget: u32) {
+        self.removals.drop_deletions_of_lost_stores(&self.stores, budget);
     }
 }

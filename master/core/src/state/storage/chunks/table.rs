@@ -2,9 +2,10 @@
 
 use super::holders::ChunkStores;
 use super::index::{ChunkIndex, ReplicaSetKey, key_of};
-use super::placement::SCATTER_WIDTH;
+use crate::state::storage::Storage;
+use crate::state::storage::placement::SCATTER_WIDTH;
 use crate::tree::packed::PackedMap;
-use crate::{Answer, Chunk, Metadata};
+use crate::{Answer, Chunk};
 use bincode::{Decode, Encode};
 use common::wire::client_master::ReplicaCount;
 use common::wire::erasure::CodedTotals;
@@ -293,7 +294,7 @@ impl Chunks {
     }
 }
 
-impl Metadata {
+impl Storage {
     pub(crate) fn widens_scatter(&self, a: StoreId, b: StoreId) -> bool {
         let partners = self.chunks.partners_of(a);
         partners.binary_search(&b).is_err()
@@ -303,5 +304,10 @@ impl Metadata {
     /// The number of other stores with which `store` shares chunks.
     pub fn scatter_width(&self, store: StoreId) -> usize {
         self.chunks.partners_of(store).len()
+    }
+
+    /// How many chunks have how many live replicas, fewest first. Surplus replicas do not count.
+    pub fn replica_counts(&self, is_live: impl Fn(StoreId) -> bool) -> Vec<ReplicaCount> {
+        self.chunks.replica_counts(is_live)
     }
 }

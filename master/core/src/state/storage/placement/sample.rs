@@ -6,9 +6,11 @@
 //! chunk gets as many servers and racks as if all stores had been compared.
 
 use super::{Norm, PlacementRequest, PlacementScore};
-use crate::stores::fullness::FillLimit;
-use crate::stores::pools::PoolPart;
-use crate::{Metadata, StoreRecord};
+use crate::StoreRecord;
+use crate::state::Step;
+use crate::state::storage::Storage;
+use crate::state::storage::stores::fullness::FillLimit;
+use crate::state::storage::stores::pools::PoolPart;
 use common::StoreId;
 
 /// The number of stores in a sample. An empty store among full ones wins each sample that contains it, so
@@ -18,14 +20,18 @@ const SAMPLE_STORES: usize = 24;
 type Store<'a> = (StoreId, &'a StoreRecord);
 
 /// The stores of a new chunk, none of which is drained.
-pub(super) fn choose_stores<'a>(state: &'a Metadata, request: &PlacementRequest) -> Vec<Store<'a>> {
-    let pool = state.stores.pool(request.label);
+pub(super) fn choose_stores<'a>(
+    storage: &'a Storage,
+    step: Step,
+    request: &PlacementRequest,
+) -> Vec<Store<'a>> {
+    let pool = storage.stores.pool(request.label);
     let whole = pool.outside(std::iter::empty());
     // One log entry can create many chunks, which must not all get the same sample.
-    let random = request.salt ^ mix(state.next_chunk().0);
-    let mut search = Search { state, request, random, candidates: vec![], chosen: vec![] };
+    let random = request.salt ^ mix(storage.next_chunk().0);
+    let mut search = Search { storage, step, request, random, candidates: vec![], chosen: vec![] };
     search.add_sample(&whole);
-    let norm = Norm { used_permille: pool.average_used_permille(), ..Norm::of(state, &search.candidates) };
+    let norm = Norm { used_permille: pool.average_used_permille(), ..Norm::of(step, &search.candidates) };
     while search.chosen.len() < request.replicas {
         if let [(first, _)] = search.chosen[..] {
             search.add_partners(first);
@@ -38,7 +44,8 @@ pub(super) fn choose_stores<'a>(state: &'a Metadata, request: &PlacementRequest)
 }
 
 struct Search<'a, 'r> {
-    state: &'a Metadata,
+    storage: &'a Storage,
+    step: Step,
     request: &'r PlacementRequest<'r>,
     /// The state of the generator of samples.
     random: u64,
@@ -80,12 +87,12 @@ impl<'a> Search<'a, '_> {
         };
         let mut best: Option<(PlacementScore, Store<'a>)> = None;
         for &(id, store) in self.candidates.iter().filter(|(_, store)| is_apart(store)) {
-            let mut score = PlacementScore::new(self.state, id, store, norm, self.request.salt);
+            let mut score = PlacementScore::new(self.step, id, store, norm, self.request.salt);
             let is_better = |score: PlacementScore| best.is_none_or(|(best, _)| score < best);
             // The scatter width is costly to look up, and can only make the score worse.
             if is_better(score) {
                 score.widens_scatter =
-                    self.chosen.iter().any(|(other, _)| self.state.widens_scatter(*other, id));
+                    self.chosen.iter().any(|(other, _)| self.storage.widens_scatter(*other, id));
                 if is_better(score) {
                     best = Some((score, (id, store)));
                 }
@@ -105,10 +112,11 @@ impl<'a> Search<'a, '_> {
     }
 
     fn add_partners(&mut self, of: StoreId) {
-        let state = self.state;
+        let storage = self.storage;
         let label = self.request.label;
-        for &id in state.chunks.partners_of(of) {
-            if let Some(store) = state.store(id).filter(|store| state.stores.is_in_pool(id, store, label)) {
+        for &id in storage.chunks.partners_of(of) {
+            if let Some(store) = storage.store(id).filter(|store| storage.stores.is_in_pool(id, store, label))
+            {
                 self.add_if_it_fits(id, store);
             }
         }
@@ -116,8 +124,8 @@ impl<'a> Search<'a, '_> {
 
     /// Adds a store of the pool.
     fn add(&mut self, id: StoreId) {
-        let state = self.state;
-        self.add_if_it_fits(id, &state.stores[&id]);
+        let storage = self.storage;
+        self.add_if_it_fits(id, &storage.stores[&id]);
     }
 
     fn add_if_it_fits(&mut self, id: StoreId, store: &'a StoreRecord) {

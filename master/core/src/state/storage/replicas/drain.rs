@@ -1,11 +1,12 @@
 //! Drains of servers. A drained server gets new chunks only if there are too few other servers. Each of its
 //! replicas is removed once it has been copied elsewhere.
 
-use crate::{Chunk, Metadata};
+use crate::Chunk;
+use crate::state::storage::Storage;
 use common::{ChunkHandle, ServerId, StoreId};
 use std::collections::BTreeSet;
 
-impl Metadata {
+impl Storage {
     /// The stores of a chunk that stay: those that are neither on a drained server nor being moved.
     pub fn staying_stores(&self, handle: ChunkHandle, chunk: &Chunk) -> Vec<StoreId> {
         let from = self.repairs.tables().moves.get(&handle);

@@ -1,6 +1,7 @@
 //! Lists the replicas and strips that a store should have, so that it can find those that it lacks.
 
-use crate::{ChunkStores, Metadata};
+use crate::ChunkStores;
+use crate::state::storage::Storage;
 use common::wire::chunk_master::{CopyList, ListedCopy};
 use common::{ChunkHandle, StoreId};
 use std::collections::BTreeMap;
@@ -8,7 +9,7 @@ use std::collections::BTreeMap;
 /// Maximum number of copies in a page. The store asks other stores about all of them at once.
 const PAGE_COPIES_MAX: usize = 256;
 
-impl Metadata {
+impl Storage {
     /// A page of a store's copies after the chunk `after`. Pages are ordered by handle, so that no chunk is
     /// skipped if its replica set changes between pages.
     pub(crate) fn copies_on(&self, store: StoreId, after: ChunkHandle) -> CopyList {

@@ -2,13 +2,12 @@
 //! has to say so. Its chunks then continue with their remaining replicas, even with a single one, because
 //! each replica of an epoch has every acknowledged write. A chunk without any remaining replica is lost.
 
-use crate::{Answer, Chunk, Metadata, require};
+use crate::state::storage::Storage;
+use crate::{Answer, Chunk, require};
 use common::limits::MIN_REPLICAS;
-use common::wire::client_master::{LOSS_ITEMS_MAX, Loss, LossItem, Remaining};
 use common::{ChunkHandle, Code, Mutant, Refusal, StoreId};
-use std::collections::BTreeSet;
 
-impl Metadata {
+impl Storage {
     /// Checks that a store can be removed from the list.
     ///
     /// # Errors
@@ -51,43 +50,5 @@ impl Metadata {
         let members = self.chunks.holders(chunk).replicas();
         let remaining = members.iter().filter(|m| !self.is_declared_lost(**m)).count();
         MIN_REPLICAS.min(chunk.replication as usize).min(remaining.max(1))
-    }
-
-    /// The effect of declaring a store lost, before or after that: how many of its chunks have other live
-    /// replicas.
-    pub fn impact_of_losing(&self, store: StoreId) -> Answer<Remaining> {
-        let known = self.stores.find(store)?;
-        let mut loss = Loss { up: known.session().is_some(), ..Loss::default() };
-        let mut unreadable = 0;
-        let mut down = BTreeSet::new();
-        for (of, chunks) in self.chunks.index().counts() {
-            let holders = self.chunks.holders_of(of);
-            let members = holders.stores();
-            if !members.contains(&store) {
-                continue;
-            }
-            loss.chunks += chunks;
-            let others = members.iter().copied().filter(|m| *m != store && !self.is_declared_lost(*m));
-            let (live, away): (Vec<StoreId>, Vec<StoreId>) = others.partition(|m| self.stores.is_up(*m));
-            match holders.redundancy(|m| live.contains(&m)) {
-                0 if holders.redundancy(|m| live.contains(&m) || away.contains(&m)) > 0 => {
-                    unreadable += chunks
-                }
-                0 => {
-                    loss.lost += chunks;
-                    let item = |handle| {
-                        let chunk = &self.chunks[&handle];
-                        LossItem { handle, path: self.tree.path_of(chunk.file), length: chunk.length }
-                    };
-                    let lost = self.chunks.index().chunks_after(of, ChunkHandle::HOLE);
-                    loss.items.extend(lost.take(LOSS_ITEMS_MAX - loss.items.len()).map(item));
-                }
-                1 => loss.single += chunks,
-                _ => {}
-            }
-            down.extend(away);
-        }
-        common::cold::sort_by_key(&mut loss.items, |item| item.handle);
-        Ok(Remaining { loss, unreadable, down: down.into_iter().collect() })
     }
 }

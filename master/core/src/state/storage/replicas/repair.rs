@@ -2,15 +2,17 @@
 //! the copy is complete. The masters remember which removed stores may still have an old copy. Such a store
 //! is the best place for the next replica, since it has the least to copy.
 
-use crate::chunks::index::ReplicaSetKey;
-use crate::{Answer, Chunk, Metadata, require, require_rules};
+use crate::state::Step;
+use crate::state::storage::Storage;
+use crate::state::storage::chunks::index::ReplicaSetKey;
+use crate::{Answer, Chunk, require, require_rules};
 use common::wire::chunk_master::{RepairInstruction, StoreReply};
 use common::{ChunkHandle, Code, Epoch, Feature, Mutant, StoreId};
 
 /// Maximum number of chunks with a replica or strip that is marked to be replaced.
 const MARKED_MOVES_MAX: usize = 2;
 
-impl Metadata {
+impl Storage {
     pub fn repairs_for(&self, store: StoreId) -> Vec<RepairInstruction> {
         let mine = self.repairs.with_target(store);
         mine.filter_map(|(handle, r)| {
@@ -39,6 +41,7 @@ impl Metadata {
     /// deletion.
     pub(crate) fn remove_corrupt_replica(
         &mut self,
+        step: Step,
         handle: ChunkHandle,
         epoch: Epoch,
         store: StoreId,
@@ -47,22 +50,16 @@ impl Metadata {
         if before.epoch != epoch || !self.chunks.holders(before).replicas().contains(&store) {
             return self.config_for_store(handle);
         }
-        let reply = self.reconfigure(handle, epoch, &[store], None)?;
+        let reply = self.reconfigure(step, handle, epoch, &[store], None)?;
         self.removals.forget_old_copy(handle, store);
         self.removals.order_deletion(store, handle, epoch.next());
         Ok(reply)
     }
 
-    /// The label of the chunk's file. If only a snapshot still has the file, the label comes from there.
-    pub(crate) fn label_of(&self, handle: ChunkHandle, chunk: &Chunk) -> &str {
-        let tree = self.tree_of_chunk(handle, chunk).filter(|tree| tree.file(chunk.file).is_some());
-        tree.and_then(|tree| self.stamp_of(tree, chunk.file).label.as_deref()).unwrap_or("")
-    }
-
-    pub(crate) fn begin_attempt(&mut self, handle: ChunkHandle, epoch: Epoch, target: StoreId) {
+    pub(crate) fn begin_attempt(&mut self, step: Step, handle: ChunkHandle, epoch: Epoch, target: StoreId) {
         self.removals.add_old_copy(handle, target);
-        self.repairs.begin(handle, target, epoch, self.clock_ns);
-        self.stores.on_placed(target, self.clock_ns);
+        self.repairs.begin(handle, target, epoch, step.clock_ns);
+        self.stores.on_placed(target, step.clock_ns);
     }
 
     /// Whether a store has yet to confirm the removal or deletion of its copy. Until then, it cannot begin a
@@ -76,12 +73,13 @@ impl Metadata {
     /// until its successor has joined.
     pub(crate) fn may_copy(
         &self,
+        step: Step,
         handle: ChunkHandle,
         epoch: Epoch,
         target: StoreId,
         replaces: Option<StoreId>,
     ) -> Answer<()> {
-        require_rules(self.rules, Feature::Planner, "a copy to a store that the leader has chosen")?;
+        require_rules(step.rules, Feature::Planner, "a copy to a store that the leader has chosen")?;
         let chunk = self.chunks.find(handle)?;
         let members = self.chunks.holders(chunk).replicas();
         let server = self.stores.find(target)?.server;
@@ -103,26 +101,32 @@ impl Metadata {
     /// Begins an attempt to add a replica on this store, or to replace one.
     pub(crate) fn begin_copy(
         &mut self,
+        step: Step,
         handle: ChunkHandle,
         epoch: Epoch,
         target: StoreId,
         replaces: Option<StoreId>,
     ) -> Answer<StoreReply> {
-        self.may_copy(handle, epoch, target, replaces)?;
+        self.may_copy(step, handle, epoch, target, replaces)?;
         match replaces {
             Some(from) => self.repairs.begin_move(handle, from),
             None => self.repairs.end_move(handle),
         }
-        self.begin_attempt(handle, epoch, target);
+        self.begin_attempt(step, handle, epoch, target);
         Ok(StoreReply::Done)
     }
 
     /// Whether a replica or strip may be marked to be replaced now. Attempts that replace one do not count as
     /// marks.
-    pub(crate) fn may_move_from(&self, handle: ChunkHandle, chunk: &Chunk, from: StoreId) -> bool {
-        let is_mark = |(other, _): &(ChunkHandle, _)| {
-            !self.rules.has(Feature::Planner) || self.repair(*other).is_none()
-        };
+    pub(crate) fn may_move_from(
+        &self,
+        step: Step,
+        handle: ChunkHandle,
+        chunk: &Chunk,
+        from: StoreId,
+    ) -> bool {
+        let is_mark =
+            |(other, _): &(ChunkHandle, _)| !step.has(Feature::Planner) || self.repair(*other).is_none();
         let holders = self.chunks.holders(chunk);
         // A wish for more replicas may wait for ever, so it must not keep a corrupt one in its place.
         let has_only_wishes = || {
@@ -139,20 +143,25 @@ impl Metadata {
     /// Marks a replica or strip to be replaced.
     pub(crate) fn begin_move(
         &mut self,
+        step: Step,
         handle: ChunkHandle,
         epoch: Epoch,
         from: StoreId,
     ) -> Answer<StoreReply> {
         let chunk = self.chunks.find(handle)?;
-        require(chunk.epoch == epoch && self.may_move_from(handle, chunk, from), Code::RepairVoid, handle)?;
+        require(
+            chunk.epoch == epoch && self.may_move_from(step, handle, chunk, from),
+            Code::RepairVoid,
+            handle,
+        )?;
         self.repairs.begin_move(handle, from);
         Ok(StoreReply::Done)
     }
 
     /// Cancels a chunk's move, and its running copy, whose target could share a server with the replica that
     /// now stays.
-    pub(crate) fn end_move(&mut self, handle: ChunkHandle) {
-        if self.rules.has(Feature::Planner) && self.repairs.tables().moves.contains_key(&handle) {
+    pub(crate) fn end_move(&mut self, step: Step, handle: ChunkHandle) {
+        if step.has(Feature::Planner) && self.repairs.tables().moves.contains_key(&handle) {
             self.repairs.cancel(handle)
         } else {
             self.repairs.end_move(handle)
@@ -164,6 +173,7 @@ impl Metadata {
     /// the primary resume.
     pub(crate) fn join_replica(
         &mut self,
+        step: Step,
         handle: ChunkHandle,
         epoch: Epoch,
         replica: StoreId,
@@ -176,7 +186,7 @@ impl Metadata {
         let mut chunk = chunk.clone();
         let mut members = self.chunks.holders(&chunk).replicas().to_vec();
         let ended = self.repairs.end(handle, attempt);
-        let can_swap = ended.is_some() && self.rules.has(Feature::Planner);
+        let can_swap = ended.is_some() && step.has(Feature::Planner);
         let marked = self.repairs.tables().moves.get(&handle).copied().filter(|_| can_swap);
         // A replaced primary must stay for now: only it gets this reply, and must announce the epoch to the
         // new replica. It is removed later as a surplus.
@@ -201,7 +211,14 @@ impl Metadata {
         self.chunks.put(handle, chunk);
         self.abandon_job(handle);
         self.removals.forget_old_copy(handle, replica);
-        self.discard_copies_of_earlier_epochs(handle, replaced);
+        self.discard_copies_of_earlier_epochs(step, handle, replaced);
         self.config_for_store(handle)
+    }
+
+    pub(crate) fn end_repair(&mut self, handle: ChunkHandle, attempt: u64) {
+        if self.repairs.end(handle, attempt).is_some() {
+            // A failed attempt also ends the move that it was part of.
+            self.repairs.end_move(handle);
+        }
     }
 }

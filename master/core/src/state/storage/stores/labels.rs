@@ -1,10 +1,11 @@
 //! Placement labels. A policy's label allows the stores with exactly that label, and those whose rack name
 //! begins with it.
 
+pub(crate) use common::wire::space::label_allows as allows;
+
 use super::Stores;
 use crate::{Answer, require_rules};
 use common::wire::chunk_master::StoreReply;
-pub(crate) use common::wire::space::label_allows as allows;
 use common::{Code, Feature, Refusal, Rules, StoreId};
 use std::collections::BTreeSet;
 

@@ -2,7 +2,8 @@
 //! back, and a cluster that is small on purpose. `replicas` draws the consequences for chunks.
 
 use super::{AcceptedClusterSize, StoreRecord, Stores};
-use crate::{Answer, Metadata, require};
+use crate::state::storage::Storage;
+use crate::{Answer, require};
 use common::limits::MAINTENANCE_MS_MAX;
 use common::wire::client_master::MasterReply;
 use common::{Code, Feature, Refusal, Rules, ServerId, StoreId};
@@ -127,7 +128,7 @@ impl Stores {
     }
 }
 
-impl Metadata {
+impl Storage {
     /// The servers that are being drained. The state also keeps entries of servers whose stores belong to
     /// others now.
     pub fn draining(&self) -> impl Iterator<Item = ServerId> {

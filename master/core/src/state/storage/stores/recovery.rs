@@ -1,4 +1,4 @@
-//! The stores in a recovery from an old state (`image/recovery.rs`).
+//! The stores in a recovery from an old state (`ops/recovery.rs`).
 
 use super::{StoreRecord, StoreState, Stores};
 use crate::{Answer, require};

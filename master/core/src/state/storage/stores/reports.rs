@@ -2,7 +2,8 @@
 //! ends before that position was restored from an older disk image, and does not register.
 
 use super::Stores;
-use crate::{Answer, Metadata, page, require, require_rules};
+use crate::state::storage::Storage;
+use crate::{Answer, page, require, require_rules};
 use common::wire::chunk_master::{StoreDetails, StoreReply};
 use common::{Code, Feature, Rules, SessionId, StoreId};
 
@@ -56,7 +57,7 @@ impl Stores {
     }
 }
 
-impl Metadata {
+impl Storage {
     /// The position that the store with this uuid has last reported, or 0.
     pub fn log_position_of(&self, uuid: u128) -> u64 {
         let known = self.stores.by_uuid(uuid).and_then(|(id, _)| self.stores.tables.log_positions.get(&id));

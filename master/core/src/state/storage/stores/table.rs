@@ -1,7 +1,7 @@
 //! The store table as clients and chunkservers get it: whole, or as the changes since their version.
 
 use super::StoreRecord;
-use crate::Metadata;
+use crate::state::storage::Storage;
 use common::StoreId;
 use common::wire::StoreInfo;
 use common::wire::chunk_master::store_table::{TableCursor, TableUpdate, UPDATE_STORES_MAX};
@@ -32,7 +32,7 @@ impl TableChanges {
     }
 }
 
-impl Metadata {
+impl Storage {
     pub fn table_version(&self) -> u64 {
         self.stores.tables.version
     }

@@ -4,7 +4,7 @@ use super::*;
 
 /// Whether a store is told to delete a copy that it has made in this epoch.
 fn deletes(d: &Driver, store: StoreId, made: Epoch) -> bool {
-    d.state.removals_for(store, 10).0.iter().any(|removal| removal.discard && removal.epoch > made)
+    d.state.storage().removals_for(store, 10).0.iter().any(|removal| removal.discard && removal.epoch > made)
 }
 
 /// A chunk that has lost its replica on the third store. The second one is its primary.
@@ -30,7 +30,11 @@ fn a_move_frees_its_source_while_a_replica_is_lacking() {
         assert!(!deletes(&d, StoreId(1), Epoch(0)));
         d.apply(join(&d, handle));
         assert!(deletes(&d, StoreId(1), epoch));
-        assert_eq!(d.state.removals().old_copies_of(handle), [StoreId(3)], "a repair can build on that one");
+        assert_eq!(
+            d.state.storage().removals().old_copies_of(handle),
+            [StoreId(3)],
+            "a repair can build on that one"
+        );
     }
 }
 
@@ -43,7 +47,7 @@ fn a_copy_that_never_joined_is_deleted_however_its_attempt_has_ended() {
         let target = StoreId(3);
         d.apply(Command::Register(register(2, "c", CAPACITY / 2)));
         d.apply(Command::Copy { handle, epoch, target, replaces: Some(StoreId(1)) });
-        let attempt = d.state.repair(handle).unwrap().attempt;
+        let attempt = d.state.storage().repair(handle).unwrap().attempt;
         down(&mut d, target);
         d.apply(match end {
             "move" => Command::EndMove { handle },
@@ -86,7 +90,7 @@ fn copies_that_an_earlier_version_has_left_are_deleted_after_the_upgrade() {
     let handle = add_chunk(&mut d);
     add_disk(&mut d, StoreId(1));
     assert_eq!(follow_plan(&mut d, handle).0, [2, 3]);
-    assert_eq!(d.state.removals().old_copies_of(handle), [StoreId(1)]);
+    assert_eq!(d.state.storage().removals().old_copies_of(handle), [StoreId(1)]);
     d.apply(Command::Rules { number: RULES });
     d.apply(d.planned(handle));
     assert!(deletes(&d, StoreId(1), Epoch(0)));

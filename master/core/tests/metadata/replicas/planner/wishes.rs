@@ -3,12 +3,13 @@
 use super::*;
 
 fn fill(d: &mut Driver, percent: u64) {
-    let stores = d.state.all_stores().map(|(id, _)| (id, CAPACITY, CAPACITY / 100 * percent)).collect();
+    let stores =
+        d.state.storage().all_stores().map(|(id, _)| (id, CAPACITY, CAPACITY / 100 * percent)).collect();
     d.apply(Command::Usage { stores });
 }
 
 fn lose_one(d: &mut Driver, handle: ChunkHandle) {
-    let primary = d.state.config(handle).unwrap().primary;
+    let primary = d.state.storage().config(handle).unwrap().primary;
     down(d, primary);
 }
 
