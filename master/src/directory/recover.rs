@@ -114,7 +114,7 @@ pub fn recover(
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).context("the clock is before 1970")?;
     let (lost, unknown): (Vec<StoreId>, _) =
         lost.iter().partition(|id| old.state.storage().store(**id).is_some());
-    survey.add_newer_stores(unknown, &old.state);
+    survey.add_newer_stores(unknown, old.state.storage());
     let recovered = old.state.recover(survey, &lost, wall.as_nanos() as i64);
     let recovered = recovered.map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
     old.state.record_restore(&from.display().to_string(), wall.as_nanos() as i64);
@@ -365,7 +365,7 @@ impl SurveyServer {
             .map(|held| held.strip)
             .or(chunks.last().map(|held| held.config.handle))
             .filter(|_| !last);
-        listings.survey.add_remembered_cluster(cluster, &self.state);
+        listings.survey.add_remembered_cluster(cluster, self.state.storage());
         strips.into_iter().for_each(|held| listings.survey.add_strip(id, held));
         removals.into_iter().for_each(|removal| listings.survey.add_strip_removal(id, removal));
         for held in chunks {
@@ -521,7 +521,11 @@ mod tests {
         let is_after = |entries: u64, what: &str| {
             let old = read_old_directory(dir).unwrap_or_else(|error| panic!("{what}: {error:#}"));
             assert_eq!(old.last_log_id.index, entries - 1, "{what}");
-            assert_eq!(old.state.journal().checkpoint_digest(), after(entries).checkpoint_digest(), "{what}");
+            assert_eq!(
+                old.state.journal().checkpoint_digest(),
+                after(entries).journal().checkpoint_digest(),
+                "{what}"
+            );
             let last = format!("/d{}", (entries - 1) / 2 * 2);
             assert!(old.state.lookup().stat(last.as_bytes()).is_ok(), "{what}");
         };

@@ -8,7 +8,7 @@ use common::wire::chunk_master::condition::{FaultRecord, OutageCause, StoreCondi
 use common::wire::health::events::EventNote;
 use common::{ChunkHandle, Epoch, StoreId};
 use master_core::members::{Member, Standing};
-use master_core::{LeaderView, MasterView, Metadata, StoreConditions};
+use master_core::{HealthCheck, LeaderView, MasterView, Metadata, StoreConditions};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

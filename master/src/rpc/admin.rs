@@ -8,7 +8,7 @@ use common::wire::client_master::{DrainItem, Health, MasterReply, Remaining};
 use common::wire::erasure::ErasureReport;
 use common::{ChunkHandle, StoreId};
 use master_core::planner::{Planner, StoreView};
-use master_core::{Answer, Metadata, erasure_report};
+use master_core::{Answer, HealthCheck, Metadata, erasure_report};
 use std::sync::Arc;
 
 /// Builds reports from the replicated state and the leader's observations.

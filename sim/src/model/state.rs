@@ -106,7 +106,7 @@ impl State {
         state.apply(Command::Rules { number: RULES });
         assert_eq!(state.masters.state.rules(), RULES);
 
-        for store in state.storage().stores() {
+        for store in state.stores() {
             state.restart(store, bounds);
             state.act(Action::Deliver(Link::Masters { to: store }), bounds);
         }

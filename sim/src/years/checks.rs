@@ -5,7 +5,7 @@ use super::cluster::{Cluster, DiskCondition};
 use common::limits::{CHUNK_BYTES_MAX, has_space};
 use common::wire::erasure::ErasurePolicy;
 use common::{ChunkHandle, ErasureCode, Span, StoreId};
-use master_core::{Command, JobPlan, LeaderView, RULES, erasure_report};
+use master_core::{Command, HealthCheck, JobPlan, LeaderView, RULES, erasure_report};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The health report lists a repair as stalled after this long.

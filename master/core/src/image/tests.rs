@@ -1,15 +1,21 @@
 //! States with the largest rows. They are built directly, since the requests for them would take hours.
 
 use super::{backup, *};
-use crate::ROOT;
 use crate::image::backup::BackupHeader;
+use crate::state::namespace::trash::TrashRecord;
+use crate::state::sharing::locks::{Claim, Holder, LockTables};
+use crate::tree::Tree;
+use crate::tree::inode::RareAttrs;
+use crate::{Inode, Locks, PART_BYTES_MAX, ROOT};
 use common::limits::{
     CHUNK_BYTES_MAX, CLAIM_RANGES_MAX, LINKS_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_BYTES_MAX,
 };
+use common::wire::client_master::Policy;
 use common::wire::objects::UPLOADS;
 use common::wire::to_vec;
-use common::{ClusterId, LockRange, LockRanges};
+use common::{ChunkHandle, ClientId, ClusterId, FileId, LockRange, LockRanges, Lockable};
 use std::convert::Infallible;
+use std::sync::Arc;
 
 /// The number of adjacent rows of each kind.
 const ROWS: u64 = 64;
@@ -88,13 +94,17 @@ fn assert_same(read: &Metadata, state: &Metadata) {
         a.inodes().iter().eq(b.inodes().iter()) && a.extras().iter().eq(b.extras().iter())
     };
     assert!(
-        same(&read.tree, state.namespace().tree())
-            && read.trash.entries() == state.namespace().trash().entries()
+        same(read.namespace().tree(), state.namespace().tree())
+            && read.namespace().trash().entries() == state.namespace().trash().entries()
     );
-    assert!(read.locks.tables().claims == state.sharing().locks().tables().claims);
-    assert!(read.snapshots.keys().eq(state.history().snapshots().keys()));
+    assert!(read.sharing().locks().tables().claims == state.sharing().locks().tables().claims);
+    assert!(read.history().snapshots().keys().eq(state.history().snapshots().keys()));
     assert!(
-        state.history().snapshots().iter().all(|(n, snapshot)| same(&read.snapshots[n].tree, &snapshot.tree))
+        state
+            .history()
+            .snapshots()
+            .iter()
+            .all(|(n, snapshot)| same(&read.history().snapshots()[n].tree, &snapshot.tree))
     );
 }
 

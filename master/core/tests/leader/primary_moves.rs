@@ -4,7 +4,7 @@ use crate::cluster::{Cluster, ms};
 use common::wire::ChunkConfig;
 use common::{ChunkHandle, Code, StoreId};
 use master_core::leader::{PrimaryFailure, PrimaryReport, ReplicaReport, Reporter};
-use master_core::{Command, Decision, FailureKind, LeaderView};
+use master_core::{Command, Decision, FailureKind, HealthCheck, LeaderView};
 
 /// Sends a report while all stores are live, and returns the primary afterwards.
 fn report(

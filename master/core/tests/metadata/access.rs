@@ -440,7 +440,7 @@ fn after_a_recovery_removed_members_stay_removed_and_numbers_are_new() {
     let knows = |who, n| old.access().check_member(&member(who, n), 0).is_ok();
     assert!(knows(Principal::Server(CS1), 21) && knows(later, 51) && knows(Principal::Master(2), 12));
     assert!(!knows(removed, 50) && !knows(Principal::Master(1), 11));
-    assert_eq!(old.store(StoreId(2)).unwrap().server, later_id);
+    assert_eq!(old.storage().store(StoreId(2)).unwrap().server, later_id);
     d.state = old;
     assert_eq!(code(&tell(&mut d, admit(1, Role::Master { id: None }, Some([1; 32])))), Some(Code::NoRight));
     let Principal::Server(next) = admitted(&tell(&mut d, admit(52, Role::Server { stores: vec![] }, None)))

@@ -220,7 +220,7 @@ fn manage(d: &mut Driver, change: SnapshotChange) -> Option<Code> {
 }
 
 fn all_snapshots(d: &Driver) -> DirectorySnapshots {
-    d.reread().snapshots_of(None, ClusterId(1), id(d, "/in"), d.wall_ns).unwrap()
+    d.reread().trees().snapshots_of(None, ClusterId(1), id(d, "/in"), d.wall_ns).unwrap()
 }
 
 #[test]

@@ -11,7 +11,7 @@ use common::{ClientId, Code, RequestId};
 use master_core::events::{AuditedAction, EventViewer};
 use master_core::findings::{Finding, Findings, Item};
 use master_core::leader::ProblemWatch;
-use master_core::{Command, Metadata, NewEvent, Reply};
+use master_core::{Command, HealthCheck, Metadata, NewEvent, Reply};
 
 const WARNING: EventKind = EventKind::ProblemBegan(Severity::Warning);
 
@@ -139,7 +139,7 @@ fn a_problem_begins_and_ends_once_also_across_leaders() {
     for reports in terms {
         let mut watch = ProblemWatch::default();
         for items in reports {
-            watch.set_open_problems(d.reread().events().open_problems());
+            watch.set_open_problems(d.reread().journal().events().open_problems());
             for note in watch.on_report(&down(items)) {
                 // A leader that gets no answer proposes it again.
                 [note.clone(), note].into_iter().for_each(|note| record(&mut d, note));
@@ -178,7 +178,7 @@ fn the_load_of_a_day_is_kept() {
         d.wall_ns = minute * 60_000_000_000;
         d.apply(Command::Load(MinuteLoad { reads: minute as u64, ..MinuteLoad::default() }));
     }
-    let day = d.reread().load_history().day_before(d.wall_ns);
+    let day = d.reread().journal().load_history().day_before(d.wall_ns);
     assert_eq!(
         Vec::from_iter(day.iter().map(|(age, load)| (*age, load.reads))),
         [(1439, 1), (740, 700), (0, 1440)]

@@ -8,7 +8,7 @@ mod sick_servers;
 use crate::driver::{Driver, create};
 use common::StoreId;
 use common::wire::client_master::{Mutation, Policy, Quota, ReplicaCount};
-use master_core::{Command, Metadata};
+use master_core::{Command, HealthCheck, Metadata};
 
 fn down(d: &mut Driver, id: StoreId) {
     let session = d.state.storage().store(id).unwrap().session().unwrap();

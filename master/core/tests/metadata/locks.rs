@@ -193,7 +193,7 @@ fn a_fenced_client_keeps_its_claims_but_cannot_use_them() {
         d.apply(Command::EndLocks { holder });
         assert_eq!(d.state.sharing().locks().claimed_by(holder), []);
         assert!(
-            d.reread().locks().fences().covering(ids.next().id(7)).is_some(),
+            d.reread().sharing().locks().fences().covering(ids.next().id(7)).is_some(),
             "the fence outlives the holder"
         );
     }

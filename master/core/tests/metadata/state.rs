@@ -150,7 +150,7 @@ fn the_same_log_gives_the_same_state_also_from_a_raft_snapshot() {
     }
     again.check();
     assert_eq!(image(&again), image(&d.state));
-    assert_eq!(again.checkpoint_digest(), d.state.journal().checkpoint_digest());
+    assert_eq!(again.journal().checkpoint_digest(), d.state.journal().checkpoint_digest());
 }
 
 #[test]
@@ -643,7 +643,7 @@ fn quotas_hold_under_any_changes() {
     }
     assert!(refused > 50 && done > 500, "{refused} refused, {done} done");
     let read = d.reread();
-    assert_eq!(read.usage_of(b"/a"), d.state.trees().usage_of(b"/a"));
+    assert_eq!(read.trees().usage_of(b"/a"), d.state.trees().usage_of(b"/a"));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use common::wire::strips::{JobFailure, JobReport, RememberedCluster, ReportedStr
 use common::{ChunkHandle, Code, Epoch, ErasureCode, StoreId, Time};
 use master_core::leader::{Conversions, CorruptionReport, StoreObservations};
 use master_core::recovery::StoreSurvey;
-use master_core::{Command, Decision, JobPlan, LeaderView, Metadata, Reply};
+use master_core::{Command, Decision, HealthCheck, JobPlan, LeaderView, Metadata, Reply};
 use std::collections::BTreeSet;
 
 const LENGTH: u32 = 4 << 20;
@@ -136,7 +136,7 @@ fn health_warns_if_a_strip_had_to_move_to_a_rack_that_has_enough() {
     c.build(0..6);
     assert!(c.ask_for_switch().is_ok());
     let crowded = |state: &Metadata| {
-        let problems = HealthCheck::new(&state).report(&LeaderView::default()).problems;
+        let problems = HealthCheck::new(state).report(&LeaderView::default()).problems;
         problems.into_iter().find(|problem| problem.code == "RACK_CROWDED").map(|problem| problem.items)
     };
     assert_eq!(crowded(&c.d.state), None);
@@ -170,7 +170,7 @@ fn a_conversion_continues_from_a_saved_state() {
     assert!(matches!(c.ask_for_switch(), Ok(StoreReply::Coded(_))));
     let saved = c.d.reread();
     let handle = c.replicas.handle;
-    assert_eq!(saved.config(handle).unwrap().members, c.stores);
+    assert_eq!(saved.storage().config(handle).unwrap().members, c.stores);
     assert_eq!(code_of(&saved, handle), "4+2".parse().ok());
     assert_eq!(image(&saved), image(&c.d.state));
 }
@@ -249,7 +249,7 @@ fn a_recovery_prefers_strips_to_the_replica_of_a_store_that_was_away() {
     let done = backup.recover(survey, &[], 0).expect("no store is lost");
     backup.check();
     assert_eq!((done.unreadable_files, done.outdated_files), (vec![], vec![]));
-    assert_eq!(backup.config(handle).unwrap().members, c.stores);
+    assert_eq!(backup.storage().config(handle).unwrap().members, c.stores);
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn a_recovery_goes_by_the_generation_and_the_new_stores_that_the_stores_of_strip
     let mut survey = survey(&c, &[]);
     survey.add_remembered_cluster(
         RememberedCluster { generation: 1, stores: vec![StoreId(1), StoreId(8)] },
-        &c.d.state,
+        c.d.state.storage(),
     );
     assert_eq!(survey.referenced_stores(), [StoreId(8)].into());
     c.d.state.recover(survey, &[], 0).expect("no store is lost");
@@ -328,7 +328,7 @@ fn lost_stores_that_are_newer_than_the_backup_may_have_had_the_successors_of_str
     let mut survey = survey_with_removal(&c, &[], 2);
     survey.add_remembered_cluster(
         RememberedCluster { generation: 0, stores: vec![StoreId(8), StoreId(9)] },
-        &c.d.state,
+        c.d.state.storage(),
     );
     assert_eq!(c.d.state.recover(survey, &[], 0).expect("no known store is lost").outdated_files, [b"/f"]);
 }

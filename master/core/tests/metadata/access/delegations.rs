@@ -98,7 +98,7 @@ fn a_limited_holder_creates_sealed_files_within_its_directory_only() {
     let file = h.reserve("/home/b").unwrap();
     assert_eq!(h.batch(name(file, h.place("/home/b", "new"), 5)), MasterReply::Done);
     assert_eq!(h.batch(ChangeKind::Link { file, place: h.place("/home/b", "link") }), MasterReply::Done);
-    let attr = h.d.reread().stat(b"/home/b/link").unwrap();
+    let attr = h.d.reread().lookup().stat(b"/home/b/link").unwrap();
     assert_eq!((attr.length, attr.open, attr.mode, attr.links), (5, None, 0o644, 2));
 }
 
@@ -169,7 +169,7 @@ fn a_quota_refuses_no_batch_and_recalls_when_it_lacks_room() {
         h.batch(ChangeKind::Link { file: h.id("/home/b/0"), place: h.place("/home/b", "link") }),
         recall
     );
-    assert_eq!(h.d.reread().usage_of(b"/home/b").unwrap().bytes, 11 + (5 << 26));
+    assert_eq!(h.d.reread().trees().usage_of(b"/home/b").unwrap().bytes, 11 + (5 << 26));
 }
 
 #[test]

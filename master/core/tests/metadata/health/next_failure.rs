@@ -8,7 +8,7 @@ use common::wire::client_master::{Mutation, Policy, RepairItem};
 use common::wire::health::Severity;
 use common::{ChunkHandle, Code, ServerId, StoreId};
 use master_core::planner::{BlockReason, PendingRepair};
-use master_core::{Command, LeaderView, MasterView, Need, describe_mutation};
+use master_core::{Command, HealthCheck, LeaderView, MasterView, Need, describe_mutation};
 
 const GIB: u64 = 1 << 30;
 const NONE: [&str; 0] = [];

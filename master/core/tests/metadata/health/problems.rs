@@ -8,7 +8,7 @@ use common::{ChunkHandle, ServerId, StoreId};
 use master_core::planner::{
     BlockReason, Flaw, KnownStores, PendingRepair, Planner, RepairCursor, StoreView, Traffic,
 };
-use master_core::{Command, LeaderView, MasterView};
+use master_core::{Command, HealthCheck, LeaderView, MasterView};
 use std::collections::BTreeSet;
 
 const MINUTE: u64 = 60_000;

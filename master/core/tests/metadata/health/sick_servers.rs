@@ -7,7 +7,7 @@ use common::wire::client_master::Mutation;
 use common::wire::health::Severity;
 use common::wire::health::events::{EventKind, EventNote};
 use common::{ChunkHandle, SessionId, StoreId};
-use master_core::{Command, LeaderView, MasterView, NewEvent, StoreConditions};
+use master_core::{Command, HealthCheck, LeaderView, MasterView, NewEvent, StoreConditions};
 
 const SECOND_NS: i64 = 1_000_000_000;
 const DAY_S: i64 = 24 * 3600;

@@ -10,7 +10,7 @@ use common::wire::objects::{BucketRef, ObjectReply};
 use common::{ChunkHandle, ClientId, Code, Epoch, FileId, LockRange, Lockable, StoreId};
 use master_core::legacy::repair_target_v13;
 use master_core::recovery::{LOST_FOUND, RecoveryReport, StoreSurvey};
-use master_core::{Command, ExpiryCutoffs, Metadata, Reply};
+use master_core::{Command, ExpiryCutoffs, HealthCheck, Metadata, Reply};
 use std::collections::BTreeMap;
 
 const STORES: usize = 6;
@@ -121,21 +121,21 @@ fn recovered_chunks_have_the_replicas_that_the_stores_know() {
         let done = last.recover(survey(&d.state, &mut chance), &[], 7).unwrap();
         last.check();
         for (handle, config) in &truth {
-            let now = last.config(*handle).unwrap();
+            let now = last.storage().config(*handle).unwrap();
             assert_eq!((&now.members, now.primary), (&config.members, config.primary), "{handle}");
             assert!(now.epoch > config.epoch, "{handle}");
             assert_eq!(
                 now.sealed.is_some(),
                 config.sealed.is_some() || known.get(handle).is_some_and(|c| c.sealed.is_some())
             );
-            let found = last.stat(format!("{LOST_FOUND}/{handle}").as_bytes()).is_ok();
+            let found = last.lookup().stat(format!("{LOST_FOUND}/{handle}").as_bytes()).is_ok();
             assert_eq!(found, !known.contains_key(handle), "{handle}: no file names it");
         }
         assert_eq!(
             done.adopted_chunks,
             truth.keys().filter(|handle| !known.contains_key(handle)).count() as u64
         );
-        assert!(last.next_chunk() > d.state.storage().next_chunk());
+        assert!(last.storage().next_chunk() > d.state.storage().next_chunk());
 
         // The cluster continues: stores register again.
         for n in 0..STORES {
@@ -163,10 +163,10 @@ fn recovering_an_old_state_again_starts_another_generation() {
     first.recover(survey(&d.state, &mut chance), &[], 7).unwrap();
     second.recover(survey(&first, &mut chance), &[], 7).unwrap();
     for (handle, config) in chunks(&first) {
-        let now = second.config(handle).unwrap();
+        let now = second.storage().config(handle).unwrap();
         assert!(now.epoch > config.epoch, "{handle}: {} after {}", now.epoch, config.epoch);
     }
-    assert!(second.next_chunk() > first.next_chunk());
+    assert!(second.storage().next_chunk() > first.storage().next_chunk());
 }
 
 #[test]
@@ -366,13 +366,13 @@ fn an_outdated_copy_is_used_only_if_the_administrator_accepts_it() {
 
     let mut refused = cluster.d.state.clone();
     let done = refused.recover(cluster.survey(&lost), &lost, 7).unwrap();
-    assert!(refused.is_lost(chunk));
+    assert!(refused.storage().is_lost(chunk));
     assert_eq!(
         (&done.unreadable_files, &done.outdated_files),
         (&vec![b"/f".to_vec()], &vec![b"/f".to_vec()])
     );
     // The copy stays, so the administrator can still decide otherwise, by another recovery.
-    assert_eq!(refused.removals().old_copies_of(chunk), [away]);
+    assert_eq!(refused.storage().removals().old_copies_of(chunk), [away]);
     for mut state in [refused, cluster.d.state.clone()] {
         let mut survey = cluster.survey(&lost);
         survey.accept_outdated();
@@ -462,7 +462,7 @@ fn files_that_got_their_name_after_the_backup_are_found() {
     let done = backup.recover(cluster.survey(&[]), &[], 7).unwrap();
     backup.check();
     assert_eq!(done.unnamed_files, 1, "the other one is empty");
-    let found = backup.stat(format!("{LOST_FOUND}/{}", files[0]).as_bytes());
+    let found = backup.lookup().stat(format!("{LOST_FOUND}/{}", files[0]).as_bytes());
     assert!(found.is_ok(), "{found:?}");
     let before = ExpiryCutoffs { uploads_ns: u64::MAX, ..ExpiryCutoffs::default() };
     cluster.d.state = backup;
@@ -574,7 +574,7 @@ fn files_that_were_deleted_before_the_backup_and_freed_after_it_are_not_lost_dat
     let (mut backup, mut d) = backup_with_deleted_files();
     let done = backup.recover(survey(&d.state, &mut Chance(1)), &[], 7).unwrap();
     backup.check();
-    assert_eq!(backup.health().lost_chunks(), 1, "only the file that has a name counts");
+    assert_eq!(HealthCheck::new(&backup).lost_chunks(), 1, "only the file that has a name counts");
     assert_eq!(done.purged_files, ["/trashed", "/linked", "/tree"].map(str::as_bytes));
     assert_eq!((done.unreadable_files, done.lost_in_history), (vec![b"/live".to_vec()], 0));
     d.state = backup;
@@ -589,7 +589,7 @@ fn deleted_files_stay_if_lost_stores_may_have_had_their_data() {
     let (backup, d) = backup_with_deleted_files();
     for (known, newer) in [(vec![StoreId(1)], vec![]), (vec![], vec![StoreId(9)])] {
         let mut survey = survey(&d.state, &mut Chance(1));
-        survey.add_newer_stores(newer, &backup);
+        survey.add_newer_stores(newer, backup.storage());
         let done = backup.clone().recover(survey, &known, 7).unwrap();
         assert_eq!((done.purged_files.len(), done.lost_in_history), (0, 4));
     }

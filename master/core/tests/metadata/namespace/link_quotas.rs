@@ -51,7 +51,7 @@ fn undelete(path: &str, to: &str) -> Mutation {
 }
 
 fn bytes(d: &Driver, path: &str) -> u64 {
-    d.reread().usage_of(path.as_bytes()).unwrap().bytes
+    d.reread().trees().usage_of(path.as_bytes()).unwrap().bytes
 }
 
 #[test]

@@ -208,7 +208,7 @@ fn names_match_a_simple_model() {
         }
         let read = d.reread();
         for (name, id) in &model.names {
-            assert_eq!(read.stat(name.as_bytes()).unwrap(), d.state.lookup().attr(*id));
+            assert_eq!(read.lookup().stat(name.as_bytes()).unwrap(), d.state.lookup().attr(*id));
         }
     }
 }
@@ -397,8 +397,8 @@ fn extended_attributes_are_bounded_and_kept_by_snapshots() {
     assert_eq!(d.state.trees().xattrs(b"/d").unwrap(), vec![(b"user.a".to_vec(), vec![3])]);
     assert_eq!(d.state.trees().xattrs(b"/d/.snapshot/s").unwrap(), vec![(b"user.a".to_vec(), vec![1])]);
     let read = d.reread();
-    assert_eq!(read.xattrs(b"/d").unwrap(), vec![(b"user.a".to_vec(), vec![3])]);
-    assert_eq!(read.xattrs(b"/d/.snapshot/s").unwrap(), vec![(b"user.a".to_vec(), vec![1])]);
+    assert_eq!(read.trees().xattrs(b"/d").unwrap(), vec![(b"user.a".to_vec(), vec![3])]);
+    assert_eq!(read.trees().xattrs(b"/d/.snapshot/s").unwrap(), vec![(b"user.a".to_vec(), vec![1])]);
 }
 
 /// As acl(5) describes it.

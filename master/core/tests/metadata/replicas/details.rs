@@ -33,8 +33,8 @@ fn the_details_of_a_store_stay_known_while_it_is_down() {
     let session = d.state.storage().store(StoreId(1)).unwrap().session().unwrap();
     d.apply(Command::StoreDown { store: StoreId(1), session });
     let read = d.reread();
-    assert_eq!(read.stores().list_details(StoreId(0), 10), [(StoreId(1), details)]);
-    assert!(read.stores().list_details(StoreId(1), 10).is_empty());
+    assert_eq!(read.storage().stores().list_details(StoreId(0), 10), [(StoreId(1), details)]);
+    assert!(read.storage().stores().list_details(StoreId(1), 10).is_empty());
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn the_position_of_a_store_goes_back_only_in_a_later_lease() {
     assert_eq!((report(&mut d, first, 8192), report(&mut d, first, 4096)), (None, None));
     d.apply(Command::Register(register));
     assert_eq!(report(&mut d, first, 12288), Some(Code::NotInSession));
-    assert_eq!(d.reread().log_position_of(uuid), 8192);
+    assert_eq!(d.reread().storage().log_position_of(uuid), 8192);
     let second = lease(&d);
     assert_eq!(report(&mut d, second, 4096), None);
     assert_eq!(d.state.storage().log_position_of(uuid), 4096);
@@ -91,7 +91,7 @@ fn only_a_store_without_a_lease_and_without_chunks_can_be_removed() {
     assert_eq!(d.state.storage().draining().collect::<Vec<ServerId>>(), []);
     d.state.check();
     let read = d.reread();
-    assert_eq!(read.store_table(), d.state.storage().store_table());
+    assert_eq!(read.storage().store_table(), d.state.storage().store_table());
     // If the store comes back after all, it is refused: its data is outdated.
     assert_eq!(refused(&d.apply(Command::Register(known.register))), Some(Code::WrongStore));
     // The server can have a new disk, which gets a new store id.

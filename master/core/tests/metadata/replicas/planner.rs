@@ -10,7 +10,7 @@ use common::wire::chunk_master::{Register, StoreReply};
 use common::wire::client_master::{MasterReply, Mutation, Policy};
 use common::*;
 use master_core::planner::{BlockReason, Flaw, Plan, Planner, Step};
-use master_core::{Command, LeaderView, RULES, Reply};
+use master_core::{Command, HealthCheck, LeaderView, RULES, Reply};
 
 fn with_racks(racks: &[&str], replication: u8, label: &str) -> Driver {
     let mut d = Driver::new();

@@ -244,9 +244,9 @@ fn attempts_and_old_copies_survive_encoding() {
     let (_, two) = lose_one(&mut d, &whole);
     store(&mut d, begin(&two)).unwrap();
     let read = d.reread();
-    assert_eq!(read.repair(two.handle), d.state.storage().repair(two.handle));
+    assert_eq!(read.storage().repair(two.handle), d.state.storage().repair(two.handle));
     assert_eq!(
-        read.removals().old_copies_of(two.handle),
+        read.storage().removals().old_copies_of(two.handle),
         d.state.storage().removals().old_copies_of(two.handle)
     );
     d.state = read;
@@ -295,7 +295,7 @@ fn a_chunk_continues_without_replicas_on_lost_stores() {
     d.state.check();
     let read = d.reread();
     assert_eq!(
-        read.stores().declared_lost().collect::<Vec<_>>(),
+        read.storage().stores().declared_lost().collect::<Vec<_>>(),
         d.state.storage().stores().declared_lost().collect::<Vec<_>>()
     );
 }

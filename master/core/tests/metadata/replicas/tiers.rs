@@ -6,7 +6,7 @@ use common::wire::client_master::{ExpectedKind, MasterReply, MasterRequest, Muta
 use common::wire::space::{ADOPTED_CHUNKS_MAX, ADOPTING_FILES_MAX, ColdPolicy};
 use common::*;
 use master_core::planner::Plan;
-use master_core::{Command, LeaderView, RULES};
+use master_core::{Command, HealthCheck, LeaderView, RULES};
 
 const DAY_NS: i64 = 86_400_000_000_000;
 
