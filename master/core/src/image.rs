@@ -139,18 +139,21 @@ fn emit_other_tables(state: &Metadata, out: &mut Sink<Part>) -> Result<(), Stopp
     let repairs = storage.attempts().tables();
     let snapshots = state.history().snapshots().tables();
     let locks = state.sharing().locks().tables();
+
     parts(rows_of(namespace.tree().policies()), Part::Policies, out)?;
     parts(rows_of(namespace.quotas()), Part::Quotas, out)?;
     parts(rows_of(&**namespace.file_policies()), Part::FilePolicies, out)?;
     parts(rows_of(&chunks.sets), Part::ReplicaSets, out)?;
     parts(rows_of(&stores.records), Part::Stores, out)?;
     parts(rows_of(&stores.servers), Part::Servers, out)?;
+
     for client in state.journal().clients().all() {
         // One client per part, because it may have many remembered answers.
         out(Part::Clients(vec![(*client.0, client.1.clone())]))?;
     }
     parts(rows_of(namespace.trash().entries()), Part::Trash, out)?;
     parts(namespace.unnamed().iter(), Part::UnnamedFiles, out)?;
+
     parts(rows_of(&removals.unconfirmed), Part::UnconfirmedRemovals, out)?;
     parts(rows_of(&removals.deletions), Part::Deletions, out)?;
     parts(rows_of(&repairs.repairs), Part::Repairs, out)?;
@@ -158,16 +161,19 @@ fn emit_other_tables(state: &Metadata, out: &mut Sink<Part>) -> Result<(), Stopp
     parts(rows_of(&removals.old_copies), Part::OldCopies, out)?;
     parts(rows_of(&stores.draining), Part::DrainingServers, out)?;
     parts(rows_of(&repairs.moves), Part::MovingChunks, out)?;
+
     out(Part::NextSnapshot(snapshots.next_snapshot))?;
     let mut base = namespace.tree();
     for (number, snapshot) in snapshots.snapshots.iter().rev() {
         out(Part::Snapshot(*number, snapshot.head.clone()))?;
+
         let tree = &snapshot.tree;
         let inodes = tree.inodes().diff_from(base.inodes()).map(|(id, inode)| (id, inode.cloned()));
         emit_rows(inodes, Part::InodesDiff, out)?;
         let dentries = tree.dentries().diff_from(base.dentries());
         let dentries = dentries.map(|((dir, name), child)| ((dir, name.to_vec()), child));
         emit_rows(dentries, Part::DentriesDiff, out)?;
+
         emit_rows(diff_from(tree.policies(), base.policies()), Part::PoliciesDiff, out)?;
         let totals = tree.totals().diff_from(base.totals()).map(|(id, totals)| (id, totals.copied()));
         emit_rows(totals, Part::TotalsDiff, out)?;
@@ -175,15 +181,19 @@ fn emit_other_tables(state: &Metadata, out: &mut Sink<Part>) -> Result<(), Stopp
         for (id, extra) in tree.extras().diff_from(base.extras()) {
             out(Part::ExtraDiff(id, extra.cloned()))?;
         }
+
         base = tree;
     }
+
     parts(rows_of(&snapshots.kept_chunks), Part::KeptChunks, out)?;
     parts(rows_of(&snapshots.forks), Part::Forks, out)?;
     parts(rows_of(&snapshots.pending_forks), Part::PendingFork, out)?;
     parts(rows_of(&snapshots.fork_stores), Part::ForkStores, out)?;
+
     parts(rows_of(&stores.maintained_servers), Part::MaintainedServers, out)?;
     parts(rows_of(&stores.declared_lost), Part::LostStores, out)?;
     out(Part::TrashEmptiedNs(namespace.trash().emptied_ns()))?;
+
     parts(rows_of(&locks.holders), Part::LockHolders, out)?;
     for claim in &locks.claims {
         // One delegation per part, because it may have many ranges.
@@ -192,28 +202,34 @@ fn emit_other_tables(state: &Metadata, out: &mut Sink<Part>) -> Result<(), Stopp
     parts(rows_of(&locks.contended), Part::ContendedLocks, out)?;
     parts(rows_of(state.history().clones()), Part::Clones, out)?;
     parts(rows_of(&stores.details), Part::StoreDetails, out)?;
+
     state.access().emit_members(out)?;
     parts(rows_of(namespace.orphan_roots()), Part::OrphanRoots, out)?;
     state.access().emit_rotation(out)?;
+
     parts(rows_of(state.sharing().delegations().holders()), Part::DelegationHolders, out)?;
     parts(rows_of(state.sharing().delegations().directories()), Part::Delegations, out)?;
     parts(rows_of(state.sharing().delegations().contended()), Part::ContendedDirectories, out)?;
     parts(rows_of(state.sharing().overwriting().all()), Part::Overwriting, out)?;
     state.access().emit_roles(out)?;
+
     parts(rows_of(&stores.log_positions), Part::StorePositions, out)?;
     parts(rows_of(&chunks.strip_sets), Part::StripSets, out)?;
     parts(rows_of(storage.jobs()), Part::Jobs, out)?;
     parts(rows_of(namespace.erasure_policies()), Part::ErasurePolicies, out)?;
     emit_rows(locks.fences.after(0).map(|fence| (fence.number, fence.last_id)), Part::Fences, out)?;
+
     parts(namespace.ledger().charges(), Part::Charges, out)?;
     parts(rows_of(namespace.ledger().open_reports()), Part::OpenFileReports, out)?;
     parts(rows_of(namespace.trash().quotas_of_entries()), Part::TrashQuotas, out)?;
     parts(rows_of(&stores.labels), Part::StoreLabels, out)?;
     parts(rows_of(namespace.cold_policies()), Part::ColdPolicies, out)?;
+
     emit_rows(state.journal().events().recorded(), Part::Events, out)?;
     parts(rows_of(state.journal().events().open()), Part::OpenProblems, out)?;
     parts(rows_of(state.journal().load_history().all()), Part::LoadHistory, out)?;
     parts(rows_of(&stores.maintained_masters), Part::MaintainedMasters, out)?;
+
     parts(rows_of(state.history().retention().marks()), Part::SnapshotMarks, out)?;
     parts(rows_of(state.history().retention().plans()), Part::DirectoryPlans, out)?;
     parts(rows_of(namespace.lifecycles().all()), Part::Lifecycles, out)?;

@@ -199,10 +199,12 @@ impl Tree {
         self.keep_data_time(child, now);
         self.change(child, |inode| inode.on_change(now));
         self.changed_inodes.push((child, true));
+
         if self.link_count(child) == 1 {
             self.set_owning_directory(child, NO_PARENT);
             return (child, false);
         }
+
         let owning_dir = self.inodes[&child].parent;
         let mut heir = owning_dir;
         self.change_extra(child, |extra| {
@@ -369,6 +371,7 @@ impl Tree {
         };
         let atime = at(atime);
         let mtime = at(mtime);
+
         if let Some(mtime) = mtime {
             // An inode without a stored access time reports its modification time instead. Store the old
             // value, so that the access time does not change.
@@ -382,6 +385,7 @@ impl Tree {
             // earlier writes.
             self.on_data_changed(id);
         }
+
         if let Some(atime) = atime {
             let agree = atime == self.inodes[&id].mtime_ns;
             self.change_extra(id, |extra| extra.atime_ns = Some(atime).filter(|_| !agree));

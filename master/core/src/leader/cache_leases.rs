@@ -172,6 +172,7 @@ impl CacheLeases {
                 if let Some((number, _)) = before {
                     self.end(number);
                 }
+
                 let is_left = |root| {
                     let mut places = self.changes_in(root).flat_map(|change| change.places.keys());
                     places.any(|place| place.kind == CacheEffect::MovedOut && place.directory == root)
@@ -179,19 +180,23 @@ impl CacheLeases {
                 if root.is_some_and(is_left) {
                     return no_lease(RETRY_DELAY);
                 }
+
                 let pause = self.lease_denied_for(now, mount);
                 if pause > Span::default() || acked + LEASE_TIME <= now {
                     return no_lease(pause.max(RETRY_DELAY));
                 }
+
                 self.expire_leases(now);
                 self.add_lease(mount, root, request.attempt)
             }
         };
         self.extend(now, acked, number);
+
         let known_ns = if Mutant::KeptUnchecked.on() { state.clock_ns() } else { request.known_ns };
         let may_see = |inode: &FileId| root.is_none_or(|root| state.trees().is_within(root, *inode));
         let mut forget = state.sharing().inodes_changed_since(state.step(), known_ns);
         forget.iter_mut().for_each(|forget| forget.retain(may_see));
+
         for directory in request.directories.iter().take(CACHE_DIRECTORIES_MAX) {
             let id = self.leases[&number].id;
             // A change that is already pending has sent no invalidation to this lease.
@@ -207,6 +212,7 @@ impl CacheLeases {
                 forget.push(*directory);
             }
         }
+
         let lease = &self.leases[&number];
         let left_ns = lease.until.since(now).0;
         CacheReply::Begun { lease: lease.id, left_ns, known_ns: state.clock_ns(), forget }
@@ -230,6 +236,7 @@ impl CacheLeases {
             last_invalidation: 0,
             unconfirmed,
         };
+
         self.leases.insert(number, new);
         self.leases_by_root.extend(root.map(|root| (root, number)));
         self.lease_by_mount.insert(mount, number);
@@ -299,6 +306,7 @@ impl CacheLeases {
             lease.last_poll = poll.number;
             poll.returned.iter().for_each(|directory| self.unregister(*directory, number));
         }
+
         let lease = self.leases.get_mut(&number).expect("it is live");
         let is_done =
             |invalidation: &u64| *invalidation <= poll.received && !poll.unfinished.contains(invalidation);
@@ -306,6 +314,7 @@ impl CacheLeases {
         let done: Vec<_> =
             done.iter().filter_map(|invalidation| lease.unconfirmed.remove(invalidation)).collect();
         let has_confirmed = !done.is_empty();
+
         for (invalidation, since) in done {
             if invalidation.is_all {
                 self.unregister(invalidation.directory, number);
@@ -402,6 +411,7 @@ impl CacheLeases {
         if self.leases_by_dir.len() >= self.bounds.registrations_max {
             self.expire_leases(now);
         }
+
         let is_full = self.leases_by_dir.len() >= self.bounds.registrations_max;
         let lease = self.leases.get_mut(&number).expect("the caller found it");
         let count = lease.directories.len();
@@ -413,6 +423,7 @@ impl CacheLeases {
                 self.leases_by_dir.insert((directory, number));
             }
         }
+
         if !only_paths {
             self.hot_dirs.on_registered(directory, number);
             // The mount may have applied a hot-directory invalidation before this request. Its late
@@ -440,6 +451,7 @@ impl CacheLeases {
         };
         let is_delegated = |directory: FileId| state.sharing().delegated_to(directory).is_some();
         let mut may = MayCache::default();
+
         if let Some((directory, name)) = &found.name {
             let is_hot = self.hot_dirs.is_hot(*directory, now);
             let is_changing = self.is_changing(id, *directory, |place| place.name.as_ref() == Some(name));
@@ -448,6 +460,7 @@ impl CacheLeases {
                 && (!is_hot || found.is_directory)
                 && self.register(now, number, *directory, is_hot);
         }
+
         if let Some((inode, home)) =
             found.inode.zip(found.attr_directory).filter(|(_, home)| !is_delegated(*home))
         {
@@ -457,6 +470,7 @@ impl CacheLeases {
                 (true, true) => place.kind == CacheEffect::ChangedForPaths && place.inode == Some(inode),
                 (false, _) => place.inode == Some(inode),
             });
+
             if is_changing && found.is_directory {
                 // Count this towards the directory becoming hot: under constant changes, its attributes could
                 // hardly ever be cached.

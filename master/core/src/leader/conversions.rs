@@ -209,6 +209,7 @@ impl Conversions {
             let CodingJob::Building { epoch, plan, .. } = job else { continue };
             let began = before.remove(&(handle, *epoch)).unwrap_or(now);
             self.job_starts.insert((handle, *epoch), began);
+
             let chunk = &storage.chunks()[&handle];
             let mut needed = plan
                 .targets(handle)
@@ -233,11 +234,13 @@ impl Conversions {
         if self.searched_at.is_some_and(|last| now.since(last) < self.limits.search_every) {
             return;
         }
+
         let limit = if state.namespace().erasure_policies().is_empty() { 0 } else { SEARCHED_CHUNKS_MAX };
         let is_at_risk = |(holders, _): (ChunkStores, u64)| {
             holders.full_redundancy() > 1 && holders.redundancy(|id| storage.stores().is_up(id)) == 1
         };
         self.is_paused = limit > 0 && storage.chunks().sets().any(is_at_risk);
+
         let mut policies = PolicyCache::new();
         let mut lacks = BTreeMap::new();
         let mut examined = 0;
@@ -248,6 +251,7 @@ impl Conversions {
             let Some(goal) = self.wanted_code(now, wall_ns, state, handle, chunk, &mut policies) else {
                 continue;
             };
+
             let can_place = |code: Option<ErasureCode>| {
                 let stores = stores.get_or_insert_with(|| self.store_view(state));
                 let lack = || stores_for(Planner::new(state, stores), handle, code).err();
@@ -265,6 +269,7 @@ impl Conversions {
                     (Some(lack), Some(code)) => Err(WaitReason::NoPlacement(code, lack)),
                 }
             };
+
             let wait = goal.and_then(can_place);
             // The cached placement failure may be that of a similar chunk, so queue this chunk anyway.
             let may_fit =
@@ -272,11 +277,13 @@ impl Conversions {
             if may_fit && self.queue.len() < QUEUE_MAX {
                 self.queue.insert(handle);
             }
+
             let Backlog { chunks, bytes } =
                 self.waiting_this_pass.entry(wait.unwrap_or_else(|wait| wait)).or_default();
             *chunks += 1;
             *bytes += chunk.length;
         }
+
         self.searched_at = Some(now);
         if examined < SEARCHED_CHUNKS_MAX {
             self.last_searched = ChunkHandle::HOLE;
@@ -310,6 +317,7 @@ impl Conversions {
         let recent = |pause| {
             self.last_jobs.get(&handle).filter(|last_job| last_job.is_backing_off(now, pause, changed_ns))
         };
+
         let (code, after_ms) = match (policy, holders) {
             (ErasurePolicy::On { code, after_ms }, ChunkStores::Replicas { .. }) => (code, after_ms),
             (_, ChunkStores::Strips { .. })
@@ -325,6 +333,7 @@ impl Conversions {
             }
             _ => return None,
         };
+
         let pause = Span::from_ms(after_ms.min(BACKOFF_MAX.ms_up())).max(self.limits.backoff_min);
         let is_healthy =
             holders.stores().iter().all(|id| storage.stores().is_up(*id)) && !storage.needs_repair(handle);
@@ -332,6 +341,7 @@ impl Conversions {
         let trims = |id: &StoreId| !self.stores_without_trim.contains(id);
         let can_code =
             |id: &StoreId| self.stores.strip_capable.contains(id) && trims(id) == trims(&chunk.primary);
+
         Some(match recent(pause) {
             _ if !saves_space(code, holders.full_redundancy()) => Err(WaitReason::FewReplicas(code)),
             _ if holders.full_redundancy() > code.parity() + 1 => Err(WaitReason::ManyReplicas(code)),
@@ -366,6 +376,7 @@ impl Conversions {
         if self.round_chunks_left < ROUND_CHUNKS_MAX {
             self.traffic.observe(now, state);
         }
+
         // A job that waits for a takeover uses no disk, and never ends if its replicas are lost.
         let building =
             storage.jobs().values().filter(|job| matches!(job, CodingJob::Building { .. })).count();
@@ -376,6 +387,7 @@ impl Conversions {
             self.queue.remove(&handle);
             self.last_dequeued = handle;
             self.round_chunks_left -= 1;
+
             let Some(chunk) = storage.chunk(handle).filter(|_| !storage.jobs().contains_key(&handle)) else {
                 continue;
             };
@@ -384,6 +396,7 @@ impl Conversions {
             else {
                 continue;
             };
+
             let view = view.get_or_insert_with(|| self.store_view(state));
             let Ok(stores) = stores_for(Planner::new(state, view), handle, code) else { continue };
             let witness =
@@ -392,6 +405,7 @@ impl Conversions {
                 Some(code) => witness.map(|witness| JobPlan::Encode { code, witness, stores }),
                 None => Some(JobPlan::Decode { stores, is_urgent: false }),
             };
+
             if let Some(plan) = plan {
                 let changed_ns = erasure_and_data_time(state, handle, chunk, &mut PolicyCache::new())
                     .map_or(0, |(_, ns)| ns);

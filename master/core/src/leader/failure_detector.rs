@@ -137,6 +137,7 @@ impl FailureDetector {
             };
             verdict.remove.extend(gone.then_some(member));
         }
+
         let live = |id: &StoreId| liveness(*id) == StoreLiveness::Live;
         let alone: Vec<StoreId> = self.reported_only_by(reporter).into_iter().filter(live).collect();
         let denied = members.iter().any(|m| alone.contains(m));
@@ -149,6 +150,7 @@ impl FailureDetector {
         } else if longest > FAILURE_CONFIRMED_AFTER || what == FailureKind::Slow {
             verdict.suspect = verdict.remove.clone();
         }
+
         for store in &verdict.suspect {
             self.suspect(now, *store);
         }

@@ -465,10 +465,12 @@ impl<'a> HealthCheck<'a> {
         let servers = others.iter().filter_map(|id| self.stores.get(id)).map(|store| store.server);
         let (revoked, servers): (BTreeSet<ServerId>, BTreeSet<ServerId>) =
             servers.partition(|server| self.is_revoked(*server));
+
         let place = |id: &StoreId| {
             let server = self.stores.get(id).map_or(String::new(), |store| format!(" on {}", store.server));
             format!("{id}{server}{}", self.location_of_store(*id))
         };
+
         let start = (!servers.is_empty()).then(|| format!("start {}", short_list(&servers)));
         let disk = if disks.len() == 1 { "disk" } else { "disks" };
         let replace = (!disks.is_empty())

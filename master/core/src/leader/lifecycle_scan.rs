@@ -158,6 +158,7 @@ impl LifecycleScan {
         if self.passes.len() > all.len() {
             self.passes.retain(|bucket, _| all.contains_key(bucket));
         }
+
         for (bucket, lifecycle) in all.range(FileId(self.last.0 + 1)..).chain(all.range(..=self.last)) {
             match self
                 .passes

@@ -273,12 +273,14 @@ mod tests {
         members.all.remove(&4);
         assert_eq!(members.can_remove(2, false), Ok(()));
         assert_eq!(members.can_add(5, "h5:1", false), Ok(()));
+
         members.all.get_mut(&3).expect("it is there").live = false;
         let said = members.can_remove(2, false).expect_err("one of two would be live");
         assert!(said.contains("only 1 of 2") && said.contains("3 at h3:1"), "{said}");
         assert_eq!(members.can_remove(2, true), Ok(()));
         assert_eq!(members.can_remove(3, false), Ok(()), "the one that is down may go");
         assert_eq!(members.can_add(5, "h5:1", false), Ok(()), "three of four would be live");
+
         members.all.remove(&3);
         members.all.remove(&2);
         assert!(members.can_remove(1, true).expect_err("it is the last").contains("the only one that votes"));
@@ -307,10 +309,12 @@ mod tests {
         };
         assert_eq!(promoted(&members, &[1, 2, 3, 4]), [4], "a fourth one");
         assert_eq!(promoted(&members, &[1, 2, 3]), [], "an administrator is adding it");
+
         members.all.remove(&4);
         members.all.get_mut(&2).expect("it is there").votes = false;
         members.all.get_mut(&3).expect("it is there").votes = false;
         assert_eq!(promoted(&members, &[1, 2, 3]), [2, 3]);
+
         members.all.get_mut(&3).expect("it is there").lag_entries = LAG_ENTRIES_MAX + 1;
         assert_eq!(promoted(&members, &[1, 2, 3]), []);
         members.all.get_mut(&3).expect("it is there").lag_entries = 0;

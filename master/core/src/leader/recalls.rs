@@ -62,11 +62,13 @@ impl Leadership {
         let fences = state.sharing().locks().fences();
         let mut silent = self.silent_holders(now, state);
         silent.retain(|holder| fences.covering(*holder).is_none());
+
         let of_silent = |holder| {
             let needs_fence =
                 state.has(Feature::Fences) && !state.sharing().locks().claimed_by(holder).is_empty();
             (holder, if needs_fence { EvictionStep::Fence } else { EvictionStep::Release })
         };
+
         let of_fenced = |holder| {
             let fence = fences.covering(holder)?;
             let is_enforced = self.leases.all_enforce_fence(state, fence) || Mutant::FenceUnconfirmed.on();
@@ -83,6 +85,7 @@ impl Leadership {
                 if is_enforced && !is_writing { EvictionStep::Release } else { EvictionStep::Wait },
             ))
         };
+
         silent
             .into_iter()
             .map(of_silent)

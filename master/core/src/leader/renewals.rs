@@ -77,6 +77,7 @@ impl Leadership {
             return None;
         }
         self.leases.record_reported_state(heartbeat);
+
         let (removals, are_all) = storage.removals_for(store, REMOVALS_MAX);
         let (heard, truncated) =
             state.caches().truncations_for(store, self.term, heartbeat.truncation_cursor);
@@ -91,6 +92,7 @@ impl Leadership {
             snapshot: state.history().last_snapshot(),
             next_chunk: storage.next_chunk(),
         };
+
         let jobs = if heartbeat.supports_strips { storage.tasks_of(store) } else { vec![] };
         let fences = heartbeat
             .fences

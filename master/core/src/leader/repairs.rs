@@ -201,12 +201,14 @@ impl Repairs {
             proposals_left: PROPOSALS_MAX,
             attempts_max: attempts_max(in_service),
         };
+
         let down: BTreeSet<StoreId> =
             storage.all_stores().filter(|(_, s)| s.session().is_none()).map(|(id, _)| id).collect();
         self.down_since.retain(|id, _| down.contains(id));
         for id in down {
             self.down_since.entry(id).or_insert(now);
         }
+
         let down_for = |span: Span| -> BTreeSet<StoreId> {
             let is_over = |(id, since): &(&StoreId, &Time)| {
                 now.since(**since) > span && !storage.stores().is_in_maintenance(**id, clock_ns)
@@ -220,6 +222,7 @@ impl Repairs {
         };
         let dead = down_for(self.times.dead_after);
         self.stores.known.long_dead = down_for(self.times.strips_dead_after);
+
         self.stores.traffic.observe(now, state);
         self.stores.view = None;
         self.retry_at.retain(|_, until| now < *until);
@@ -227,15 +230,18 @@ impl Repairs {
             self.down_since.iter().filter(|(_, since)| now.since(**since) > self.times.dead_after);
         self.stores.in_maintenance = long_down.map(|(id, _)| *id).filter(|id| !dead.contains(id)).collect();
         self.enqueue_blocked(state);
+
         if dead != self.stores.known.dead {
             // Restart the search, since other chunks may be more urgent now.
             self.cursor = RepairCursor::default();
             self.empty_search_at = None;
             self.stores.known.dead = dead;
         }
+
         if self.empty_search_at.is_none_or(|at| now.since(at) >= self.times.search_every) {
             self.search(now, state);
         }
+
         if self.walk.found.is_empty() && now >= self.walk.due.max(self.walk.paused_until) {
             let most = WALK_WORK_MAX / storage.stores().len().max(WALK_WORK_MAX / ROUND_CHUNKS_MAX);
             (self.walk.found, self.walk.cursor) =
@@ -320,6 +326,7 @@ impl Repairs {
             return None;
         }
         self.listed_at = Some(now);
+
         if !self.flawed.is_empty() {
             let planner = self.stores.planner(state);
             self.flawed.retain(|handle, waiting| {
@@ -339,6 +346,7 @@ impl Repairs {
                     || planner.flaw(*handle).is_some_and(stays)
             });
         }
+
         Some(self.items(now, state))
     }
 
@@ -353,6 +361,7 @@ impl Repairs {
             self.flawed.iter().map(|(handle, w)| (w.flaw.can_wait(), live(*handle), *handle)).collect();
         waiting.sort_unstable();
         waiting.truncate(REPAIR_ITEMS_MAX);
+
         let item = |handle: ChunkHandle, live: u8| RepairItem {
             handle,
             live,
@@ -380,6 +389,7 @@ impl Repairs {
         let attempts: BTreeSet<(ChunkHandle, u64)> =
             storage.repairs().map(|(handle, repair)| (handle, repair.attempt)).collect();
         self.attempt_starts.retain(|attempt, _| attempts.contains(attempt));
+
         let is_over = |(handle, repair): &(ChunkHandle, RepairAttempt)| {
             let began = *self.attempt_starts.entry((*handle, repair.attempt)).or_insert(now);
             let has_source =
@@ -391,6 +401,7 @@ impl Repairs {
         let over = storage.repairs().filter(is_over);
         let mut commands: Vec<Command> =
             over.map(|(handle, repair)| Command::EndRepair { handle, attempt: repair.attempt }).collect();
+
         let idle = storage
             .moving_chunks()
             .map(|(handle, _)| handle)
@@ -410,6 +421,7 @@ impl Repairs {
         if proposals_left == 0 || state.storage().attempts().tables().repairs.len() >= attempts_max {
             return NextRepair::RoundOver;
         }
+
         let urgent = if chunks_left > 0 { self.queue.pop_first() } else { None };
         // A quarter of the concurrent attempts is reserved for urgent flaws.
         let has_capacity = now >= self.walk.paused_until
@@ -418,6 +430,7 @@ impl Repairs {
             return NextRepair::RoundOver;
         };
         self.round.chunks_left = chunks_left.saturating_sub(1);
+
         let (flaw, command) = match self.stores.plan(state, handle, salt) {
             Plan::NoFlaw => {
                 self.flawed.remove(&handle);
@@ -426,6 +439,7 @@ impl Repairs {
             Plan::Step(flaw, step) => (flaw, step.command(state, handle, flaw)),
             Plan::Blocked(flaw, reason) => (flaw, Err(reason)),
         };
+
         if !matches!(command, Err(reason) if reason != BlockReason::Busy) {
             if flaw.can_wait() || urgent.is_none() {
                 self.walk.due = now
@@ -433,6 +447,7 @@ impl Repairs {
                 self.walk.paused_until = now + self.times.retry_delay
             }
         }
+
         match command {
             Ok(command) => {
                 self.round.proposals_left -= 1;

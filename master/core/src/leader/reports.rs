@@ -83,6 +83,7 @@ impl Leadership {
                 return Judgement { new_suspects: vec![], decision };
             }
         };
+
         let leases = &self.leases;
         let confirmed = self.confirmed_silence(now, state, report, &config.members);
         let liveness = |store| match leases.liveness(now, state, store) {
@@ -90,6 +91,7 @@ impl Leadership {
             liveness => liveness,
         };
         let verdict = self.suspicions.judge(now, state, report, &config.members, liveness);
+
         let decision = match verdict.remove {
             remove if remove.is_empty() => {
                 Err(Refusal::new(Code::Busy, "the suspected store has a valid lease; try again"))
@@ -150,6 +152,7 @@ impl Leadership {
         if handle.is_strip() {
             return self.on_damaged_strip(state, store, handle);
         }
+
         let config = storage.config(handle)?;
         if config.epoch != epoch {
             return storage.config_for_store(handle).map(Decision::Answer);
@@ -159,6 +162,7 @@ impl Leadership {
                 config.members.iter().position(|member| *member == store).ok_or(Code::NoSuchStore)?;
             return self.on_damaged_strip(state, store, handle.strip(position));
         }
+
         let is_live = |id: &StoreId| self.leases.liveness(now, state, *id) == StoreLiveness::Live;
         let live: Vec<StoreId> =
             config.members.iter().copied().filter(|m| *m != store && is_live(m)).collect();
@@ -168,6 +172,7 @@ impl Leadership {
         let is_enough = live.len() >= MIN_REPLICAS.min(want);
         require(!sound.is_empty() && (is_enough || by_itself), Code::Frozen, handle)?;
         require(!by_itself || self.suspicions.is_corruption_confirmed(now, store), Code::Busy, handle)?;
+
         if is_enough {
             return Ok(Decision::Propose(Command::Condemn { handle, epoch, store }));
         }

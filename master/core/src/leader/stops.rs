@@ -91,6 +91,7 @@ impl StopCheck {
             .map(|(who, _)| who)
             .collect();
         let all = voters().count();
+
         let (cost, why) = match &away[..] {
             _ if !master.votes || all - 1 - away.len() > all / 2 => (StopCost::Nothing, String::new()),
             [] => (StopCost::Unavoidable, format!("without it, the {all} voting masters have no majority")),
@@ -117,6 +118,7 @@ impl StopCheck {
             .storage()
             .all_stores()
             .any(|(_, store)| store.server == server && store.session().is_some());
+
         let lack = match at_risk {
             0 => "too few servers would be left for new chunks".into(),
             _ => format!("{at_risk} of its {chunks} chunks would have too few live replicas"),

@@ -130,6 +130,7 @@ impl Leadership {
             Code::Frozen,
             handle,
         )?;
+
         let among = |strip_capable| {
             Planner::new(state, &StoreView::of(state, strip_capable))
                 .stores_for_replicas(handle, FillLimit::Ordinary)
@@ -147,6 +148,7 @@ impl Leadership {
                 format_args!("{handle} is coded, and needs replicas for a write"),
             ));
         };
+
         Ok(Decision::Propose(Command::Recode {
             handle,
             epoch,
@@ -166,6 +168,7 @@ impl Leadership {
         let handle = strip.chunk();
         let epoch = storage.chunks().find(handle)?.epoch;
         require(storage.uses_copy(store, strip), Code::StaleEpoch, strip)?;
+
         let waits =
             storage.jobs().contains_key(&handle) || self.failed_jobs.paused_until.contains_key(&handle);
         // This rebuild would fail again, and delay the repair that gives the chunk replicas
@@ -174,6 +177,7 @@ impl Leadership {
         let is_futile = self.failed_jobs.damaged_until.contains_key(&handle)
             && storage.chunks().copies(handle).iter().any(|(id, _)| is_leaving(id));
         require(!waits && !is_futile && storage.stores().is_up(store), Code::Busy, strip)?;
+
         let position = strip.position().expect("it is a strip");
         let stores = StoreView::of(state, self.leases.stores_supporting_strips(state));
         let store = Planner::new(state, &stores).store_for_damaged_strip(handle, position);

@@ -27,12 +27,14 @@ pub fn repair_target_v13(
     if storage.is_frozen(contents.step, chunk) {
         staying.retain(|m| storage.stores().is_up(*m));
     }
+
     let can_grow = (1..REPLICATION_MAX as usize).contains(&members.len());
     let due = chunk.epoch == epoch && staying.len() < chunk.replication as usize && can_grow;
     require(due && storage.repair(handle).is_none(), Code::RepairVoid, handle)?;
     let has_same_source =
         |(h, _): &(ChunkHandle, _)| storage.chunks().get(h).is_some_and(|c| c.primary == chunk.primary);
     require(storage.repairs().filter(has_same_source).count() < COPIES_FROM_STORE_MAX, Code::Busy, handle)?;
+
     let label = if contents.step.has(Feature::Labels) { contents.label_of(handle, chunk) } else { "" };
     let old_copies: Vec<StoreId> = storage.removals().old_copies_of(handle);
     let busy = storage.attempts().busy_targets();
@@ -44,6 +46,7 @@ pub fn repair_target_v13(
     // Ignore the label if none of its stores could take the replica, even after their current copies.
     let label = if place(label, &BTreeSet::new()).is_none() { "" } else { label };
     let target = place(label, &busy);
+
     match target {
         Some(target) if busy.contains(&target) || storage.has_pending_removal(target, handle) => {
             Err(Refusal::new(Code::Busy, target))
@@ -82,10 +85,12 @@ fn place_replica_v13(
             && !storage.stores().is_drained(id)
             && !servers.contains(&s.server)
     };
+
     let left = || storage.all_stores().filter(|(id, s)| free(*id, s));
     let other_rack = left().any(|(_, s)| !taken(s));
     let allowed = left().filter(|(_, s)| !other_rack || !taken(s));
     let allowed = allowed.filter(|(id, _)| old_copies.contains(id) || !busy.contains(id));
+
     let (count, sum) = left().fold((0, 0), |(n, sum), (_, s)| (n + 1, sum + s.used_permille()));
     let average = sum / u64::max(count, 1);
     let score = |id: StoreId, store: &StoreRecord| {

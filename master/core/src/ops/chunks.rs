@@ -123,6 +123,7 @@ impl ChunkOps<'_> {
         }
         let about = format_args!("the file has {count} chunks, not {index}");
         require(index as usize == count, Code::WrongChunkIndex, about)?;
+
         let mut minus = Totals::NOTHING;
         let mut plus = Totals::NEW_CHUNK;
         let mut declared = None;
@@ -141,6 +142,7 @@ impl ChunkOps<'_> {
                 _ => require_sealed(chunk.sealed)?,
             }
         }
+
         let handle = self.new_chunk_for(id, QuotaDemand::new(minus, plus), hint, FillLimit::Ordinary)?;
         if let Some((last, length)) = declared {
             self.set_length(last, length, true);

@@ -41,6 +41,7 @@ impl CloneOps<'_> {
         let primary = chunk.primary;
         let members = self.storage.chunks().holders(chunk).replicas().to_vec();
         self.check_clone_target(file, at, chunk.length)?;
+
         let policy = self.namespace.stamp_of(self.namespace.tree(), file);
         let label = policy.label.as_deref().unwrap_or("");
         let suits = |id: &StoreId| {
@@ -51,6 +52,7 @@ impl CloneOps<'_> {
         require(fits_policy, Code::BadArgument, "the file's chunks must lie elsewhere")?;
         let are_up = members.iter().all(|id| self.storage.stores().is_up(*id));
         require(self.history.clones().len() < CLONES_MAX && are_up, Code::Busy, of)?;
+
         let to = self.storage.chunks_mut().allocate_handle();
         let snapshot = self.history.last_snapshot();
         let begun_ns = self.step.clock_ns;
@@ -71,6 +73,7 @@ impl CloneOps<'_> {
             self.history.snapshots_mut().discard_fork(to, self.storage.removals_mut());
             return Err(refusal);
         }
+
         self.history.snapshots_mut().take_fork_stores(to);
         let PendingClone { source: of, file, .. } = clone;
         let of = self.storage.chunks()[&of].clone();
@@ -80,6 +83,7 @@ impl CloneOps<'_> {
         self.namespace.push_part(self.step, file, to, 0);
         self.chunk_ops().set_length(to, length, true);
         self.namespace.on_writer_seen(self.step, file);
+
         let index = self.namespace.tree().file(file).expect("a part was just added").parts().len() - 1;
         Ok(MasterReply::Chunk(self.contents().chunk_info(file, index)?))
     }

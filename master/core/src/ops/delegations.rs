@@ -49,6 +49,7 @@ impl DelegationOps<'_> {
         if !matches!(request, DelegationRequest::Begin { .. }) {
             self.sharing.set_client_of(holder, client)?;
         }
+
         match request {
             DelegationRequest::Begin { name, .. } => {
                 self.sharing.delegations_mut().add_holder(holder, client, name)
@@ -106,6 +107,7 @@ impl DelegationOps<'_> {
             && self.namespace.tree().is_live(directory);
         require(is_live, Code::NoSuchFileId, directory)?;
         require(self.namespace.tree().is_directory(directory), Code::NotADirectory, directory)?;
+
         let attr = self.lookup().attr(directory);
         match self.sharing.delegated_to(directory) {
             Some(other) => require(other == holder, Code::Delegated, directory)?,
@@ -153,6 +155,7 @@ impl DelegationOps<'_> {
         if numbers > RESERVED_NUMBERS_MAX || files > RESERVED_FILES_MAX || near.len() > NAME_BYTES_MAX {
             return Err(Refusal::new(Code::BadArgument, "too many inodes at a time"));
         }
+
         let mut made = vec![];
         let mut chunk_bytes = 0;
         if files > 0 {
@@ -175,6 +178,7 @@ impl DelegationOps<'_> {
                 }
             }
         }
+
         let from = self.namespace.reserve_inode_ids(numbers.into());
         if numbers > 0 {
             self.sharing.add_reserved_inodes(holder, from, self.namespace.next_file());

@@ -33,6 +33,7 @@ impl ExpiryOps<'_> {
         let entries =
             self.namespace.trash().restorable((0, FileId(0))).filter(|((_, top), _)| tops.contains(top));
         let paths = entries.map(|(_, entry)| self.trees().trashed_path(None, entry, &mut known)).collect();
+
         let directories: BTreeSet<FileId> =
             files.iter().flat_map(|file| self.namespace.tree().parents(*file)).collect();
         for directory in directories {
@@ -41,6 +42,7 @@ impl ExpiryOps<'_> {
                 self.namespace.tree_mut().unlink(directory, &name, now);
             }
         }
+
         for &file in files {
             while let Some(at) = self.namespace.trash().last_trashed(file) {
                 self.namespace.take_from_trash((at, file));
@@ -80,6 +82,7 @@ impl ExpiryOps<'_> {
             self.namespace.take_from_trash((at, file));
             return self.namespace.unnamed_mut().put(file, self.step.clock_ns, UnnamedReason::Open);
         }
+
         if let Body::Directory { entries: 1.., .. } = inode.body {
             let (child, name) =
                 self.namespace.tree().entries(file).next().expect("a directory that counts entries has one");
@@ -94,11 +97,13 @@ impl ExpiryOps<'_> {
             }
             return;
         }
+
         if let Body::File(chunks) = &inode.body {
             for part in chunks.parts().iter().filter(|p| p.handle != ChunkHandle::HOLE) {
                 self.snapshot_ops().release_chunk(part.handle);
             }
         }
+
         self.namespace.take_from_trash((at, file));
         self.namespace.tree_mut().remove_inode(file);
         self.namespace.forget_settings(file);

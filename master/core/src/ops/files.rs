@@ -116,6 +116,7 @@ impl FileOps<'_> {
         let (parent, name) = self.namespace.parent_of(self.step, path, parents, now)?;
         let old = self.namespace.tree().child(parent, &name);
         require_at(old.is_none_or(|old| !self.namespace.tree().is_directory(old)), Code::IsADirectory, path)?;
+
         let minus = old.map_or(Totals::NOTHING, |old| self.namespace.quota_cost(self.step, old));
         let keeps = self.step.has(Feature::KeepAttributes) && mode & KEEP_ATTRIBUTES != 0;
         let rewritten = old.filter(|old| keeps && self.namespace.tree().file(*old).is_some());
@@ -130,12 +131,14 @@ impl FileOps<'_> {
             minus,
             Totals { entries: 1, bytes: length.into() } + attributes,
         )?;
+
         self.chunk_ops().declare_length(file, length);
         let mut inode = self.namespace.tree().inodes()[&file].clone();
         inode.mtime_ns = mtime_ns;
         inode.set_mode(permissions(mode));
         let inode = inode.with_owner(owner, &self.namespace.tree().inodes()[&parent]);
         self.namespace.tree_mut().put_inode(file, inode);
+
         let mut names = vec![(parent, name.clone())];
         // The old contents are deleted under one name, after they have lost the others.
         let mut last = (parent, name.clone());
@@ -153,6 +156,7 @@ impl FileOps<'_> {
                 self.namespace.tree_mut().unlink(*dir, other, now);
             }
         }
+
         if old.is_some() {
             if self.step.has(Feature::Replace) {
                 self.name_ops().delete_entry(last.0, &last.1, &last_path, now)
@@ -160,6 +164,7 @@ impl FileOps<'_> {
                 self.name_ops().discard_entry(parent, &name, now)
             }
         }
+
         self.namespace.forget_unnamed(file);
         for (dir, name) in names {
             self.namespace.tree_mut().link(dir, name, file, now);
@@ -177,6 +182,7 @@ impl FileOps<'_> {
         require_sealed(last_chunk.is_none_or(|chunk| chunk.sealed))?;
         let more = length.saturating_sub(file.length());
         self.namespace.may_grow(self.step, id, Totals::of_bytes(more))?;
+
         let file = self.namespace.tree().file(id).expect("just seen");
         let mut start = 0;
         let mut keep = 0;
@@ -193,6 +199,7 @@ impl FileOps<'_> {
         }
         let dropped: Vec<FilePart> = file.parts()[keep..].to_vec();
         let last = keep.checked_sub(1).map(|i| file.parts()[i]);
+
         let mut inode = self.namespace.tree().inodes()[&id].clone();
         let body = inode.file_mut();
         body.truncate_parts(keep, last_length);
@@ -208,6 +215,7 @@ impl FileOps<'_> {
         } else if length > start {
             body.push(ChunkHandle::HOLE, length - start);
         }
+
         self.put_shortened_file(id, inode, dropped.iter().map(|part| part.handle), now);
         Ok(MasterReply::Attr(self.lookup().attr(id)))
     }
@@ -251,6 +259,7 @@ impl FileOps<'_> {
         require_sealed(last.is_none_or(|handle| {
             self.storage.chunks()[&handle].sealed || !self.contents().snapshot_needs(handle)
         }))?;
+
         let demand = QuotaDemand::new(Totals::of_bytes(length), Totals::NEW_CHUNK);
         // Replacing a file's contents frees at least one chunk, so the new chunk may use the stores' reserve.
         let may_use_reserve =
@@ -262,6 +271,7 @@ impl FileOps<'_> {
             added => added,
         };
         let new = chunk.map(add).transpose()?;
+
         let mut inode = self.namespace.tree().inodes()[&id].clone();
         inode.file_mut().truncate_parts(0, None);
         inode.has_open_chunk = false;

@@ -88,6 +88,7 @@ impl MemberOps<'_> {
                 MasterReply::Done
             }
         };
+
         self.access.raise_version();
         Ok(done)
     }
@@ -163,10 +164,12 @@ impl MemberOps<'_> {
         if let Some(known) = self.access.member_with_key(&key) {
             return check_role(known, role).map(|()| known);
         }
+
         if let Some(token) = token {
             self.access.may_join(token, applicant, self.step.clock_ns)?;
         }
         check_name(&name)?;
+
         match role {
             Role::Master { id } => self.access.admit_master(*id, key, name),
             Role::Server { stores } => {

@@ -53,6 +53,7 @@ impl Mutations<'_> {
         let moves_links = self.namespace.may_move_links(self.step, mutation, &change);
         let before = (undoes || moves_links)
             .then(|| Savepoint::of(self.namespace, self.storage, self.history, self.sharing));
+
         let answer = change.refuse_in_snapshot().and_then(|()| {
             let sender = entry.command.request().map(|request| request.client);
             let disturbed = self.transfers().admit(sender, by, mutation, &change)?;
@@ -65,6 +66,7 @@ impl Mutations<'_> {
             disturbed.into_iter().for_each(|directory| self.history.retention_mut().disturb(directory));
             Ok(reply)
         });
+
         if let (Err(_), Some(before)) = (&answer, before) {
             before.restore(self.namespace, self.storage, self.history, self.sharing);
         }
@@ -80,6 +82,7 @@ impl Mutations<'_> {
         let now = entry.wall_ns;
         let sender = entry.command.request().map(|request| request.client);
         let hint = |near| PlacementHint { near, salt: entry.salt };
+
         match mutation {
             Mutation::Mkdir { path, parents, mode, owner } => {
                 let inode = Inode::directory(permissions(*mode), now);

@@ -76,6 +76,7 @@ impl NameOps<'_> {
                 refuse(Code::Exists, path)
             };
         }
+
         if parents {
             let (parent, name) = self.namespace.parent_of(self.step, path, true, now)?;
             if let Some(id) = self
@@ -87,6 +88,7 @@ impl NameOps<'_> {
                 return Ok(MasterReply::Attr(self.lookup().attr(id)));
             }
         }
+
         self.make_node(None, path, inode, owner, now)
     }
 
@@ -108,10 +110,12 @@ impl NameOps<'_> {
             // Two names of the same file: POSIX requires that both stay.
             return Ok(MasterReply::Attr(self.lookup().attr(id)));
         }
+
         self.namespace.tree().check_sticky_bit(user, from_parent, id, from)?;
         if let Some(old) = old {
             self.namespace.tree().check_sticky_bit(user, to_parent, old, to)?;
         }
+
         let minus = old.map_or(Totals::NOTHING, |old| self.namespace.quota_cost(self.step, old));
         // `reassign_links` checks the quotas for a file with several names.
         let plus = if self.namespace.tree().link_count(id) == 1 {
@@ -121,6 +125,7 @@ impl NameOps<'_> {
         };
         let above: Vec<FileId> = self.namespace.tree().upwards(from_parent).collect();
         self.namespace.within_quotas(self.step, to_parent, minus, plus, |dir| above.contains(&dir))?;
+
         if let Some(old) = old {
             match (&self.namespace.tree().inodes()[&old].body, self.namespace.tree().is_directory(id)) {
                 (Body::Directory { entries: 1.., .. }, _) => return refuse(Code::NotEmpty, to),
@@ -135,6 +140,7 @@ impl NameOps<'_> {
                 _ => self.discard_entry(to_parent, &to_name, now),
             }
         }
+
         let moving = self.namespace.tree_mut().take_name(from_parent, &from_name, now);
         self.namespace.tree_mut().put_name(self.step.rules, moving, to_parent, to_name, now);
         Ok(MasterReply::Attr(self.lookup().attr(id)))
@@ -234,10 +240,12 @@ impl NameOps<'_> {
             }
             return self.discard_entry(parent, name, now);
         };
+
         let (old, named) = self.remove_entry(parent, name, now);
         if named && !self.step.has(Feature::TrashKeepsNames) {
             return;
         }
+
         // For a hard link, the path starts at its directory, which decides which limited clients see the
         // trash entry.
         let path = if named { entry_path(parent, name) } else { path };
@@ -265,8 +273,10 @@ impl NameOps<'_> {
             Code::Exists,
             path,
         )?;
+
         let minus = old.map_or(Totals::NOTHING, |old| self.namespace.quota_cost(self.step, old));
         self.namespace.within_quotas(self.step, parent, minus, Totals::of_entries(1), |_| false)?;
+
         if old.is_some() {
             if self.step.has(Feature::TrashKeepsNames) {
                 self.delete_entry(parent, &name, path, now)
@@ -274,6 +284,7 @@ impl NameOps<'_> {
                 self.discard_entry(parent, &name, now)
             }
         }
+
         let inode = Inode::symlink(target, now).with_owner(owner, &self.namespace.tree().inodes()[&parent]);
         let id = self.namespace.new_inode(inode);
         self.namespace.tree_mut().link(parent, name, id, now);

@@ -128,6 +128,7 @@ impl Recovery<'_> {
         let StoreSurvey { access_lists: _, stores, mut chunks, accepts_outdated, generation, newer_stores } =
             survey;
         let unknown = newer_stores.iter().filter(|id| !stores.contains_key(id)).count();
+
         // Add the chunkservers that were admitted after the recovered state.
         let by = stores.values().filter_map(|(_, by)| *by);
         let next = self.storage.stores().next_server();
@@ -136,6 +137,7 @@ impl Recovery<'_> {
         }
         self.member_ops().repeat_member_removals(&access);
         self.access.raise_version_to(access.version);
+
         // The state may predate an earlier recovery, whose generation the stores have recorded.
         let configs = chunks.values().filter_map(|copies| copies.config.as_ref());
         let last = configs
@@ -146,17 +148,20 @@ impl Recovery<'_> {
             self.step.rules = Rules(self.step.rules.0.max(Feature::Erasure.version()));
         }
         self.begin_generation(last + 1, chunks.last_key_value().map_or(0, |(handle, _)| handle.counter()));
+
         for (id, (register, by)) in stores {
             self.storage.stores_mut().adopt(id, register, by.map(|(server, _)| server));
         }
         for store in lost {
             self.storage.stores_mut().declare_lost(*store)?;
         }
+
         let losses = StoreLosses {
             lost_stores: self.storage.stores().declared_lost().count() + unknown,
             accepts_outdated,
         };
         let mut done = RecoveryReport { uploads: self.rescue_uploads(wall_ns), ..RecoveryReport::default() };
+
         let mut unnamed = BTreeSet::new();
         let mut freed = BTreeSet::new();
         // A chunk that no store reports was freed, unless it may have been on a lost store.
@@ -174,6 +179,7 @@ impl Recovery<'_> {
                 unnamed.insert(file);
             }
         }
+
         // Unfinished puts may have been published after the recovered state. Without a name, they would be
         // deleted within an hour.
         done.unnamed_files =
@@ -183,6 +189,7 @@ impl Recovery<'_> {
         let disabled = self.namespace.lifecycles_mut().disable_all();
         done.disabled_lifecycles = self.namespace.tree().paths_of(&disabled).map(|(_, path)| path).collect();
         done.lost_in_history = self.lost_chunks_outside_live_files();
+
         for (handle, copies) in chunks {
             let is_deleted =
                 |(store, copy)| self.storage.removals().deletion_epoch(store, copy) == Some(Epoch::DELETED);
@@ -194,6 +201,7 @@ impl Recovery<'_> {
                     .is_some_and(|strips| copies.strips.were_replaced(strips.label, self.storage, handle));
             let is_readable =
                 (!copies.replicas().is_empty() || strips.is_some()) && (!is_outdated || accepts_outdated);
+
             if copies.all(handle).any(is_deleted) {
                 for (store, copy) in copies.all(handle) {
                     self.storage.removals_mut().order_deletion(store, copy, Epoch::DELETED);
@@ -210,6 +218,7 @@ impl Recovery<'_> {
                 done.unadopted_chunks += 1;
             }
         }
+
         for files in [
             &mut done.unreadable_files,
             &mut done.outdated_files,
@@ -220,6 +229,7 @@ impl Recovery<'_> {
             common::cold::sort(files);
             files.dedup();
         }
+
         self.namespace.settle_ledger(*self.step);
         Ok(done)
     }
@@ -259,6 +269,7 @@ impl Recovery<'_> {
         let before = self.storage.chunks().holders(&chunk).replicas().to_vec();
         chunk.replication =
             self.storage.chunks().coding(handle).map_or(chunk.replication, |coding| coding.replicas);
+
         let mut members = copies.current_replicas(chunk.epoch, &before);
         let readable = copies.strips.readable().filter(|_| members.is_empty());
         let may_hide_writes = losses.may_hide_writes(chunk.replication);
@@ -273,6 +284,7 @@ impl Recovery<'_> {
         if strips.is_some() && !are_current {
             done.outdated_files.extend(self.namespace.tree().path_of(chunk.file));
         }
+
         self.storage.jobs_mut().remove(&handle);
         if let Some(strips) = strips.filter(|_| are_current || accepts_outdated) {
             // The lost stores may have had replicas with later writes: after a failed conversion, or after a
@@ -287,6 +299,7 @@ impl Recovery<'_> {
             if was_sealed && u64::from(length) < were_longer.min(chunk.length) {
                 done.truncated_files.extend(self.path_if_shortened(handle, length.into()));
             }
+
             strips.adopt(self.storage, *self.step, handle, chunk);
             if !was_sealed {
                 done.maybe_longer_files
@@ -295,6 +308,7 @@ impl Recovery<'_> {
             }
             return self.mark_old_copies(handle, copies);
         }
+
         let has_outdated = !copies.replicas().is_empty();
         let was_written = chunk.length > 0
             || chunk.sealed
@@ -311,6 +325,7 @@ impl Recovery<'_> {
             }
         }
         done.uncertain_chunks += u64::from(may_hide_writes && self.may_lack_writes(copies, &members));
+
         // Skip the first epoch, in which a store that lacks the chunk would create it empty.
         chunk.epoch = Epoch::first(self.step.generation).next();
         if members.is_empty() {
@@ -332,6 +347,7 @@ impl Recovery<'_> {
                 members = vec![self.storage.stores_mut().placeholder_store(self.step.generation)];
             }
         }
+
         let config = copies.config.as_ref();
         done.moved_chunks += u64::from(config.is_some() && members != before);
         let leads = config.map_or(chunk.primary, |config| config.primary);
@@ -339,6 +355,7 @@ impl Recovery<'_> {
         chunk.replica_set = self.storage.chunks_mut().intern_set(members.clone());
         let was_sealed = chunk.sealed;
         self.storage.chunks_mut().put(handle, chunk);
+
         if is_truncated {
             self.chunk_ops().set_length(handle, copies.length, false);
         }
@@ -347,11 +364,13 @@ impl Recovery<'_> {
                 .extend(self.namespace.tree().path_of(self.storage.chunks()[&handle].file));
             self.chunk_ops().set_length(handle, length, true);
         }
+
         let sealed = config.and_then(|config| config.sealed);
         if let Some(length) = sealed.filter(|length| *length < self.storage.chunks()[&handle].length) {
             done.truncated_files.extend(self.path_if_shortened(handle, length));
             self.repeat_truncation(handle, length);
         }
+
         self.mark_old_copies(handle, copies);
     }
 
@@ -424,6 +443,7 @@ impl Recovery<'_> {
         let of_buckets =
             self.namespace.tree().dentries().iter().filter(|dentry| dentry.name == UPLOADS.as_bytes());
         let of_buckets: Vec<_> = of_buckets.map(|dentry| (dentry.directory, dentry.child)).collect();
+
         let mut found = vec![];
         for (bucket, uploads) in of_buckets {
             // A bucket in the trash has no path, but it may have been restored since.
@@ -439,6 +459,7 @@ impl Recovery<'_> {
                     self.namespace.tree().extras().get(&id).into_iter().flat_map(|extra| &extra.xattrs);
                 let key = xattrs.find(|(name, _)| name == UPLOAD_KEY_XATTR).map(|(_, key)| &key[..]);
                 let object = [path, key.unwrap_or_default()].join(&b'/');
+
                 let to = format!("{LOST_FOUND}/upload-{id}").into_bytes();
                 let rename =
                     Mutation::Rename { from: entry_path(uploads, &name), to: to.clone(), replace: false };
@@ -481,6 +502,7 @@ impl Recovery<'_> {
             MasterReply::Refused { code, about, .. } => return Err(Refusal::new(code, about)),
             other => panic!("unexpected reply to `Create`: {other:?}"),
         };
+
         let want = self.namespace.stamp_of(self.namespace.tree(), file).replication.unwrap_or(1);
         let epoch = Epoch::first(self.step.generation).next();
         let members = copies.replicas();
@@ -494,6 +516,7 @@ impl Recovery<'_> {
             sealed: false,
             attained: Default::default(),
         };
+
         let sealed = match copies.latest_strips() {
             Some(strips) => {
                 let length = strips.length.into();
@@ -508,6 +531,7 @@ impl Recovery<'_> {
                 config.sealed
             }
         };
+
         self.namespace.push_part(*self.step, file, handle, copies.length);
         if let Some(length) = sealed {
             self.chunk_ops().set_length(handle, length, true);

@@ -25,6 +25,7 @@ impl WriteOps<'_> {
         if !self.step.has(Feature::WriterSetsTimes) {
             return self.apply_write_report_v2(report, mtime_ns, now);
         }
+
         if let Some((handle, length)) = report.open {
             let _ = self.chunk_ops().grow_chunk(handle, length);
         }

@@ -104,14 +104,17 @@ pub(super) fn choose_replica_stores(
     let salt = case.holders.stores()[0].0.into();
     let chosen = CandidateStores::new(case, salt, |store| store.fit(coding.length.into(), fill))
         .choose(want, 1..=want);
+
     let is_optional = fill == FillLimit::Uncrowded && !Mutant::DecodedThin.on();
     if chosen.count() < want.min(if is_optional { case.holders.full_redundancy() } else { MIN_REPLICAS }) {
         return Err(StoreShortage::Servers);
     }
+
     let can_survive_rack = want > 1 && case.stores.racks_in_use(case.label) > 1;
     let share_rack = chosen.are_in_one_rack();
     if is_optional && can_survive_rack && share_rack && case.spread(case.members()).fatal_rack_losses > 1 {
         return Err(StoreShortage::Racks);
     }
+
     chosen.ids_if_ready(|store| store.decodes < DECODES_PER_STORE_MAX)
 }

@@ -28,6 +28,7 @@ impl Planner<'_> {
         let due = index.counts().filter_map(|(of, _)| Some((self.flaw_of_set(of)?, of)));
         let mut due: Vec<(Flaw, ReplicaSetKey)> = due.filter(|due| Some(*due) >= begun).collect();
         due.sort_unstable();
+
         // Add the few chunks that are marked to be moved, since their replica sets may have no flaw.
         let marked = self
             .state
@@ -35,6 +36,7 @@ impl Planner<'_> {
             .moving_chunks()
             .filter(|(handle, _)| self.state.storage().repair(*handle).is_none());
         let mut found: Vec<_> = marked.filter_map(|(handle, _)| Some((self.flaw(handle)?, handle))).collect();
+
         let mut planned = 0;
         for set @ (flaw, of) in due {
             if flaw == Flaw::Crowded {
@@ -46,6 +48,7 @@ impl Planner<'_> {
                     continue;
                 }
             }
+
             for handle in
                 index.chunks_after(of, after.filter(|_| Some(set) == begun).unwrap_or(ChunkHandle::HOLE))
             {
@@ -126,6 +129,7 @@ impl Planner<'_> {
             || self.state.storage().chunks().index().counts().any(|(of, _)| self.has_underused_rack(of));
         let has_old_copies = !self.state.storage().removals().tables().old_copies.is_empty();
         let limit = if has_labels || is_uneven || has_old_copies || is_crowded() { limit } else { 0 };
+
         let mut found = vec![];
         let mut last = after;
         for (handle, chunk) in self.state.storage().chunks().after(after).take(limit) {
@@ -138,6 +142,7 @@ impl Planner<'_> {
             else {
                 continue;
             };
+
             // Prefer large chunks without forks: a move ends block sharing with forks, and takes a fraction
             // of a second however small the chunk is.
             let snapshots = self.state.history().snapshots();
@@ -145,6 +150,7 @@ impl Planner<'_> {
                 snapshots.origin_of(handle).is_some() || !snapshots.forks_of(handle).is_empty();
             found.push((flaw, shares_blocks, Reverse(chunk.length), handle));
         }
+
         found.sort_unstable();
         let next =
             if self.state.storage().chunks().after(last).next().is_some() { last } else { ChunkHandle::HOLE };

@@ -17,6 +17,7 @@ impl ChunkPlanner<'_> {
         if self.holders.redundancy(|id| self.stores[id].is_up) == 0 {
             return Err(if is_coded { BlockReason::FewStrips } else { BlockReason::NoReplica });
         }
+
         // An urgent repair of replicas cancels a running conversion. All other steps wait for the chunk's
         // job.
         let yields = is_coded || flaw >= Flaw::Crowded;
@@ -25,6 +26,7 @@ impl ChunkPlanner<'_> {
         {
             return Err(BlockReason::InProgress);
         }
+
         let is_drained = |id| self.stores[id].is_drained;
         match flaw {
             Flaw::Missing { .. } | Flaw::Unreadable if is_coded => self.repair_strips(salt),
@@ -69,12 +71,14 @@ impl ChunkPlanner<'_> {
                 Err(_) => self.repair_frozen(salt),
             };
         }
+
         if self.holders.stores().len() > self.holders.full_redundancy() {
             return self.remove_surplus();
         }
         if let Some(marked) = self.store_to_leave() {
             return self.move_copy(Purpose::Repair, |id| id == marked, salt);
         }
+
         if !self.members().all(|id| self.stores[id].is_up) {
             return Err(BlockReason::ReplicaDown);
         }

@@ -43,19 +43,23 @@ impl Planner<'_> {
         let others = servers_of(&|id| !is_own(id));
         let staying = servers_of(&stays);
         let takes_new_chunks = state.storage().stores().in_use().any(|(id, _)| is_own(id));
+
         let mut impact = StopImpact::default();
         if takes_new_chunks && staying.len() < MIN_REPLICAS.min(others.len()) {
             impact.awaited_servers = &others - &staying;
         }
+
         for (set, chunks) in state.storage().chunks().index().counts() {
             let holders = state.storage().chunks().holders_of(set);
             let Some(own) = holders.stores().iter().find(|id| is_own(**id)) else { continue };
             impact.chunks += chunks;
+
             let left = holders.redundancy(stays);
             if left >= MIN_REPLICAS.min(holders.full_redundancy()) {
                 continue;
             }
             impact.chunks_at_risk += chunks;
+
             let at_best = match holders {
                 ChunkStores::Replicas { want, .. } => {
                     others.len().min(want - usize::from(!stores[*own].is_drained))

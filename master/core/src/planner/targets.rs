@@ -171,6 +171,7 @@ impl<'a> TargetSearch<'a> {
             }
         };
         let taken: Vec<_> = case.members().filter(takes_server).map(|id| stores[id].server).collect();
+
         // Memoize: the outcome depends only on which server and rack a candidate shares with the chunk's
         // other stores.
         let mut outcomes = BTreeMap::new();
@@ -179,6 +180,7 @@ impl<'a> TargetSearch<'a> {
             if fit == Fit::No || taken.contains(&store.server) || case.holders.stores().contains(&id) {
                 continue;
             }
+
             let shared = (
                 others.iter().position(|other| stores[*other].server == store.server),
                 others.iter().position(|other| stores[*other].rack == store.rack),
@@ -190,6 +192,7 @@ impl<'a> TargetSearch<'a> {
                 self.lacks_rack = true;
                 continue;
             }
+
             let mut rank = TargetRank { fit, ..self.rank(id, leaves, outcome) };
             let is_better = |rank: TargetRank| self.best.is_none_or(|(best, ..)| rank < best);
             // The scatter width is costly to look up, and can only make the rank worse.
@@ -209,6 +212,7 @@ impl<'a> TargetSearch<'a> {
         if !store.is_in_service() || self.is_coded() && !store.supports_strips {
             return Fit::No;
         }
+
         let is_allowed = match self.purpose {
             // A store with an old copy mostly needs no more space, so it may count on its reserve. It may
             // need all the space, though: an aborted copy is an old copy, too.
@@ -306,10 +310,12 @@ impl<'a> TargetSearch<'a> {
         if rank.fit == Fit::Perhaps || self.is_busy(&case.stores[target]) {
             return Err(BlockReason::Busy);
         }
+
         if self.is_coded() {
             let position = case.members().position(|id| Some(id) == leaves).expect("a strip replaces one");
             return Ok(Step::Rebuild { position: position as u8, target });
         }
+
         // Writes would wait for a suspected store, and the chunk has enough replicas without it.
         let staying = case.members().filter(|id| Some(*id) != leaves && case.stores[*id].is_up).count();
         match rank.is_suspected && staying >= MIN_REPLICAS.min(case.holders.full_redundancy()) {

@@ -193,6 +193,7 @@ impl StoreView {
         let mut numbers = BTreeMap::new();
         let mut racks = Vec::<Rack>::new();
         let mut stores = BTreeMap::new();
+
         for (id, record) in storage.all_stores() {
             let name = &record.register.rack;
             let used = record.register.used;
@@ -200,6 +201,7 @@ impl StoreView {
                 racks.push(Rack { name: name.clone(), groups: vec![] });
                 racks.len() - 1
             });
+
             let flow = flows.get(&id).copied().unwrap_or_default();
             let is_up = record.session().is_some();
             let is_lost = storage.is_declared_lost(id);
@@ -224,12 +226,14 @@ impl StoreView {
                 used_max: used.saturating_add(flow.incoming),
                 ..FORGOTTEN_STORE
             };
+
             let group = &mut racks[rack].groups[store.label_group];
             group.is_in_use |= !store.is_lost && !store.is_drained;
             group.min_used_ppm =
                 group.min_used_ppm.into_iter().chain(store.accepts_moves().then(|| store.ppm_with(0))).min();
             stores.insert(id, store);
         }
+
         let shares = |is_meant: fn(&Store) -> bool| {
             stores.values().filter(move |store| is_meant(store)).map(|store| store.ppm_with(0))
         };
@@ -245,6 +249,7 @@ impl StoreView {
             now_wall_ns: known.now_wall_ns,
             table_version: storage.stores().tables().version,
         };
+
         storage.repairs().for_each(|(handle, repair)| view.count_copy(state, handle, repair.target));
         storage.jobs().values().for_each(|job| view.count_job(job));
         view

@@ -345,6 +345,7 @@ impl Access {
         if (need, caller) == (Need::Join, &PeerIdentity::Stranger) {
             return require(self.has_authority(), Code::Unavailable, "the cluster is being founded");
         }
+
         self.check_member(caller, now_ns)?;
         let PeerIdentity::Member { who, .. } = caller else {
             // Otherwise a caller without a certificate could grant itself permanent access while the cluster
@@ -355,6 +356,7 @@ impl Access {
                 needs_credential_text(),
             );
         };
+
         let may = match (need, who) {
             (Need::Certificate | Need::Member, _) => true,
             (Need::Read | Need::Write | Need::Admin | Need::ChangeMembers, Principal::Master(_)) => true,

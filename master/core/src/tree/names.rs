@@ -183,6 +183,7 @@ impl Names {
             let first = lowest.and_then(|lowest| self.runs.remove(&lowest));
             self.runs.insert(key.clone(), first.unwrap_or_default());
         }
+
         let (_, run) = self.runs.get_prev_mut(&key).expect("the first run begins at or before the name");
         let run = Arc::make_mut(run);
         let found = run.search(dentry.directory, dentry.name);
@@ -192,6 +193,7 @@ impl Names {
         }
         let (Ok(index) | Err(index)) = found;
         run.insert(index, dentry);
+
         if run.records.len() > RUN_BYTES_MAX && run.starts.len() > 1 {
             let upper = run.split();
             self.runs.insert(upper.get(0).run_key(), Arc::new(upper));

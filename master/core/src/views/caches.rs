@@ -234,17 +234,20 @@ impl<'s> Caches<'s> {
                 | PathUse::Moves => places.add_name(&used.path),
             }
         }
+
         if let [a, b] = &change.paths[..]
             && (a.usage == PathUse::Moves || b.usage == PathUse::Moves)
         {
             places.add_moved_out(self.namespace.tree().resolve(&a.path).ok(), &b.path);
             places.add_moved_out(self.namespace.tree().resolve(&b.path).ok(), &a.path);
         }
+
         for (file, _) in change.files.iter().filter(|(_, how)| *how == FileUse::Writes) {
             places.add_attr(Some(*file), false);
         }
         let chunk = change.chunk.and_then(|(handle, _)| self.storage.chunks().get(&handle));
         places.add_attr(chunk.map(|chunk| chunk.file), false);
+
         if let Some(add) = &change.invalidation_finder {
             add(&mut places);
         }

@@ -62,6 +62,7 @@ impl<'s> Callers<'s> {
                        `cairn admin client add NAME --gateway` has made";
             return refuse(Code::NoRight, why);
         };
+
         let keys = self.access.s3_keys_after(after);
         let keys = keys.filter(move |(_, key)| !key.is_expired(now_ns) && self.is_key_within(root, key));
         Ok(keys.map(|(client, key)| S3Key {

@@ -49,11 +49,13 @@ impl<'s> Conflicts<'s> {
         if how == PathUse::ReadsPolicy || how == PathUse::LooksUp && Mutant::LookupUnrecalled.on() {
             return None;
         }
+
         let conflict = |directory: FileId| {
             let holder = self.sharing.delegated_to(directory)?;
             let is_own = self.sharing.delegations().is_same_client(by, holder);
             (!is_own).then_some(DelegationConflict { holder, directory, recalls_all: false })
         };
+
         let Route { from, names } = Route::of(path).ok()?;
         let mut at = from;
         for name in names {
@@ -62,10 +64,12 @@ impl<'s> Conflicts<'s> {
             }
             at = tree.child(at, name)?;
         }
+
         let inode = tree.inodes().get(&at)?;
         if !matches!(inode.body, crate::Body::Directory { .. }) {
             return tree.parents(at).into_iter().find_map(conflict);
         }
+
         let is_within_limit = || tree.upwards(at).skip(1).any(|above| self.access.is_client_root(above));
         match how {
             PathUse::ReadsPolicy | PathUse::LooksUp => None,

@@ -99,10 +99,12 @@ impl<'s> Contents<'s> {
         let file = tree.file(inner).ok_or_else(gone)?;
         let number = id.snapshot_and_file().0;
         let open = self.open_chunk_in(number, &tree.inodes()[&inner]);
+
         let count = file.parts().len();
         let from = (from as usize).min(count);
         let to = (from + limit.clamp(1, LAYOUT_PAGE_MAX) as usize).min(count);
         let mut start: u64 = file.parts()[..from].iter().map(|p| p.length).sum();
+
         let mut chunks = vec![];
         for (at, part) in file.parts()[from..to].iter().enumerate() {
             let index = from + at;
@@ -149,6 +151,7 @@ impl<'s> Contents<'s> {
         let mut loss = Loss { up: known.session().is_some(), ..Loss::default() };
         let mut unreadable = 0;
         let mut down = BTreeSet::new();
+
         for (of, chunks) in self.storage.chunks().index().counts() {
             let holders = self.storage.chunks().holders_of(of);
             let members = holders.stores();
@@ -156,6 +159,7 @@ impl<'s> Contents<'s> {
                 continue;
             }
             loss.chunks += chunks;
+
             let others =
                 members.iter().copied().filter(|m| *m != store && !self.storage.is_declared_lost(*m));
             let (live, away): (Vec<StoreId>, Vec<StoreId>) =
@@ -182,6 +186,7 @@ impl<'s> Contents<'s> {
             }
             down.extend(away);
         }
+
         common::cold::sort_by_key(&mut loss.items, |item| item.handle);
         Ok(Remaining { loss, unreadable, down: down.into_iter().collect() })
     }

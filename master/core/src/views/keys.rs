@@ -128,6 +128,7 @@ impl<'s> Keys<'s> {
         // As in other requests, inodes outside the caller's directory are treated as nonexistent.
         let may_begin = from == ROOT || by.is_none_or(|by| self.trees().is_within(by.root, from));
         let inodes = if may_begin { self.trees().inodes_along(from, &names) } else { vec![] };
+
         let root = |directory| AccessRoot {
             directory,
             contains_bucket: self.trees().is_within(directory, from) || inodes.contains(&directory),
@@ -137,6 +138,7 @@ impl<'s> Keys<'s> {
             (0 | FileId::SNAPSHOT_MAX, directory) => self.namespace.tree().is_live(directory),
             _ => true,
         };
+
         Ok(Bucket {
             path: &bucket.path,
             directory: inodes.get(names.len()).copied().filter(is_there),

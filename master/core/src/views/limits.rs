@@ -172,6 +172,7 @@ impl<'s> Limits<'s> {
         if by.root == FileId::ROOT {
             return Ok(());
         }
+
         let mut at = from;
         let mut below = names.iter();
         while at != by.root {
@@ -179,6 +180,7 @@ impl<'s> Limits<'s> {
             let Some(child) = child else { return refuse_no_right(path_text(path)) };
             at = child;
         }
+
         let below = below.as_slice();
         // The root's own name belongs to the directory above.
         if below.is_empty()
@@ -186,6 +188,7 @@ impl<'s> Limits<'s> {
         {
             return refuse_no_right(path_text(path));
         }
+
         let now = match below {
             [] => inode_path(at),
             names => entry_path(at, &names.join(&b'/')),

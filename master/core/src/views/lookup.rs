@@ -53,6 +53,7 @@ impl<'s> Lookup<'s> {
         if self.step.has(Feature::Acls) {
             attr.device = acl::presence_bits(tree.extras().get(&inner).map(|extra| &**extra));
         }
+
         match &inode.body {
             Body::File(file) => {
                 attr.device |= if self.sharing.is_overwriting(id) { OVERWRITING } else { 0 };
@@ -141,10 +142,12 @@ impl<'s> Lookup<'s> {
                 return Ok((entries, rest.next().is_some()));
             }
         };
+
         let (tree, inner) = self.trees().tree_of(id).expect("just found");
         require_at(tree.is_directory(inner), Code::NotADirectory, path)?;
         let rest = tree.dentries().in_directory(inner, after);
         let mut rest = rest.filter(|dentry| after.is_empty() || dentry.name != after);
+
         let mut entries = vec![];
         let mut bytes = 0;
         for Dentry { name, child, .. } in rest.by_ref() {

@@ -51,6 +51,7 @@ impl<'s> Objects<'s> {
                 or_not_found(self.keys().object_at(&place), key)?
             }
         };
+
         let (attr, extra) = match self.trees().tree_of(id) {
             Some((tree, inner)) => (self.lookup().attr(id), tree.extras().get(&inner)),
             None => (self.lookup().snapshots_attr(id.snapshot_and_file().1), None),

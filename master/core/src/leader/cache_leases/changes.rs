@@ -110,6 +110,7 @@ impl CacheLeases {
             self.index_of(&place).insert((place.directory, number));
             change.places.insert(place, is_invalidated);
         }
+
         let mut wait = ends.or_else(|| self.wait_deadline(now, &mut change));
         if Mutant::DropAfterApply.on() {
             wait = None;
@@ -118,6 +119,7 @@ impl CacheLeases {
             change.blocked_since = change.blocked_since.or(Some(now));
             wait = Some(now + Span::from_ms(1));
         }
+
         change.is_proposed = wait.is_none();
         self.changes.insert(number, change);
         wait
@@ -161,6 +163,7 @@ impl CacheLeases {
                     || is_whole(one)
                     || is_whole(other))
         };
+
         change.places.keys().any(|place| {
             let here = (place.directory, 0)..=(place.directory, u64::MAX);
             let traversing = self.traversals_by_dir.range(here.clone()).take_while(|_| !is_passed(place));
@@ -213,6 +216,7 @@ impl CacheLeases {
             if Mutant::DropOnce.on() && !lease.unconfirmed.is_empty() {
                 continue;
             }
+
             let only_paths =
                 lease.directories[&directory] || self.hot_dirs.caches_only_paths(directory, number, now);
             lease.last_invalidation += 1;
@@ -226,10 +230,12 @@ impl CacheLeases {
                 is_hot: is_hot && !only_paths,
                 own: change.author.filter(|by| by.mount == lease.id.mount).map(|by| by.change_number),
             };
+
             lease.unconfirmed.insert(invalidation.number, (invalidation, now));
             change.awaited_invalidations.insert((number, lease.last_invalidation));
             self.leases_to_wake.insert(number);
         }
+
         self.hot_dirs.count_invalidations(directory, now, 1);
     }
 
@@ -285,6 +291,7 @@ impl CacheLeases {
         let inodes: BTreeSet<FileId> = inodes.collect();
         let names = named.map(|place| (place.directory, place.name.clone()));
         seen.changed = Some(names.clone().chain(inodes.iter().map(|inode| (*inode, None))).collect());
+
         for place in names.chain(directories.iter().map(|inode| (*inode, None))) {
             let path = place.1.as_ref().map_or_else(|| inode_path(place.0), |name| entry_path(place.0, name));
             let Some(found) = state.caches().cacheable_lookup(&path) else { continue };

@@ -108,17 +108,20 @@ fn a_change_waits_until_every_other_mount_has_dropped_the_name() {
     for lease in [a, b] {
         assert!(masters.look_up(lease, 1, &path).name);
     }
+
     let change =
         masters.caches.begin_change(Some(ChangeAuthor { mount: A, lease: Some(a), change_number: 1 }));
     assert_eq!(masters.advance(change, 2, &mkdir(&path)), Some(at(400)), "B has not dropped it");
     assert!(masters.look_up(a, 3, &path).name, "its author may cache it");
     assert!(!masters.look_up(b, 3, &path).name, "it is being changed");
+
     assert_eq!(masters.poll(a, 4, 0, &[]), Some((LEASE_TIME, vec![])));
     assert_eq!(masters.poll(b, 5, 0, &[]), Some((Span::from_ms(397), vec![1])), "since it was told");
     assert_eq!(masters.poll(b, 6, 1, &[1]).unwrap().1, []);
     assert!(masters.advance(change, 7, &mkdir(&path)).is_some(), "its kernel has not dropped it");
     masters.poll(b, 8, 1, &[]);
     assert_eq!(masters.advance(change, 9, &mkdir(&path)), None);
+
     masters.mutate(A, mkdir(&path));
     masters.caches.end_change(7, change);
     assert!(masters.look_up(b, 10, &path).name);
@@ -179,22 +182,26 @@ fn what_leaves_the_directory_of_a_limited_client_is_not_in_its_cache() {
         let directories = vec![FileId::ROOT, FileId(3)];
         CacheBegin { mount: B, attempt, lease: None, directories, known_ns }
     };
+
     let known_ns = masters.state.clock_ns();
     masters.mutate(OTHER, mkdir(b"/x"));
     let reply = masters.caches.begin(at(0), at(0), &masters.state, root, &request(1, known_ns));
     let CacheReply::Begun { forget, .. } = reply else { panic!("{reply:?}") };
     assert_eq!(forget, Some(vec![FileId::ROOT]), "it may not have the root");
+
     let rename =
         |from: &[u8], to: &[u8]| Mutation::Rename { from: from.into(), to: to.into(), replace: false };
     let change = masters.caches.begin_change(None);
     let leaves = rename(b"/d/e", b"/x/e");
     assert_eq!(masters.advance(change, 100, &leaves), Some(at(400)));
+
     let reply = masters.caches.begin(at(400), at(400), &masters.state, root, &request(2, known_ns));
     assert!(matches!(reply, CacheReply::NoLease { .. }), "{reply:?}");
     assert_eq!(masters.advance(change, 400, &leaves), None);
     masters.caches.end_change(7, change);
     let reply = masters.caches.begin(at(401), at(401), &masters.state, root, &request(3, known_ns));
     assert!(matches!(reply, CacheReply::Begun { .. }), "{reply:?}");
+
     let change = masters.caches.begin_change(None);
     assert_eq!(masters.advance(change, 402, &rename(b"/d", b"/y")), None, "it stays in `d`");
 }
@@ -210,12 +217,14 @@ fn a_new_lease_takes_over_only_what_nobody_has_changed_or_is_changing() {
         CacheReply::Begun { forget, .. } => forget,
         other => panic!("{other:?}"),
     };
+
     assert_eq!(forget(masters.begin(A, 1, 1, &directories)), Some(vec![FileId::ROOT]));
     masters.mutate(OTHER, mkdir(b"/d/e"));
     let lease = None;
     let request = CacheBegin { mount: B, attempt: 1, lease, directories: vec![masters.directory], known_ns };
     let reply = masters.caches.begin(at(2), at(2), &masters.state, None, &request);
     assert_eq!(forget(reply), Some(vec![masters.directory]));
+
     // A late copy of a request does not end the lease after it.
     assert!(matches!(masters.begin(A, 2, 3, &[]), CacheReply::Begun { .. }));
     assert!(matches!(masters.begin(A, 1, 4, &[]), CacheReply::NoLease { .. }));
@@ -228,6 +237,7 @@ fn in_a_hot_directory_only_subdirectories_are_cached() {
     let directory = [b"@", masters.directory.to_string().as_bytes()].concat();
     let name = |name: &[u8]| [&directory[..], b"/", name].concat();
     let b = masters.lease(B, 0);
+
     for n in 0..16 {
         assert!(masters.look_up(b, n, &name(b"x")).name, "{n}");
         let change = masters.caches.begin_change(None);
@@ -236,9 +246,11 @@ fn in_a_hot_directory_only_subdirectories_are_cached() {
         assert_eq!(masters.advance(change, n, &mkdir(&name(b"x"))), None);
         masters.caches.end_change(7, change);
     }
+
     assert!(masters.caches.is_hot(masters.directory, at(20)));
     assert!(!masters.look_up(b, 20, &name(b"x")).name);
     assert!(masters.look_up(b, 20, &name(b"sub")).name);
+
     // The mount gets a last invalidation. Once its kernel's cache has expired, changes need not wait for it.
     let mut waits = |ms: u64, mutation: Mutation| {
         let change = masters.caches.begin_change(None);
@@ -247,6 +259,7 @@ fn in_a_hot_directory_only_subdirectories_are_cached() {
         masters.caches.end_change(7, change);
         waits
     };
+
     assert!(waits(30, mkdir(&name(b"x"))) && waits(300, mkdir(&name(b"x"))));
     assert!(!waits(431, mkdir(&name(b"x"))));
     assert!(waits(432, unlink(&name(b"sub"), false)), "a path can lead through it");
@@ -262,6 +275,7 @@ fn mounts_register_no_more_than_their_share() {
     let other = [b"@", masters.directory.to_string().as_bytes(), b"/x"].concat();
     assert!(!masters.look_up(a, 1, &other).name, "half of the places are for B");
     assert!(masters.look_up(b, 1, &other).name);
+
     let waits_for = |masters: &mut Masters, ms| {
         let change = masters.caches.begin_change(None);
         let waits = masters.advance(change, ms, &mkdir(&other)).is_some();
@@ -269,10 +283,12 @@ fn mounts_register_no_more_than_their_share() {
         waits
     };
     assert!(waits_for(&mut masters, 2), "B has it");
+
     let returned = vec![FileId::ROOT];
     let poll = CachePoll { lease: a, number: 1, received: 0, unfinished: vec![], returned, renews: true };
     masters.caches.on_poll(at(3), &poll);
     assert!(masters.look_up(a, 4, &other).name);
+
     let late = CachePoll { returned: vec![masters.directory], ..poll };
     masters.caches.on_poll(at(5), &late);
     masters.caches.on_poll(at(5), &CachePoll { lease: b, received: 1, ..late });

@@ -19,6 +19,7 @@ pub(super) fn late_mirrors(state: &Metadata, view: &LeaderView) -> Option<Findin
     let ms = late.iter().map(|late| late.age_ms - 3 * late.mirror.period_ms).max()?;
     late.truncate(PROBLEM_ITEMS_MAX);
     state.trees().add_paths(&mut late);
+
     let items = late.iter().map(|MirrorStatus { directory, path, mirror, age_ms, .. }| {
         let direction = if mirror.role == MirrorRole::Copy { "from" } else { "to" };
         let path = printable(path);
@@ -31,6 +32,7 @@ pub(super) fn late_mirrors(state: &Metadata, view: &LeaderView) -> Option<Findin
         };
         Item::of(Subject::Directory(*directory), text)
     });
+
     let remedy = "Check that `cairn mirror` runs, and read its log. If the mirror is not needed any more, type `cairn \
                   mirror end DIRECTORY`.";
     Some(problem(ProblemCode::MirrorLate, Severity::Warning, count, ms, Vec::from_iter(items), remedy))
@@ -40,6 +42,7 @@ pub(super) fn stopped_transfers(state: &Metadata, view: &LeaderView) -> Option<F
     const CODE: ProblemCode = ProblemCode::TransferStopped;
     let all = Some(state.history().abandoned_transfers(state.namespace(), state.journal(), view.now_ns))
         .filter(|all| !all.is_empty())?;
+
     let items = state.namespace().tree().paths_of(&all[..all.len().min(PROBLEM_ITEMS_MAX)]).map(
         |(directory, path)| {
             let path = printable(&path);
@@ -48,6 +51,7 @@ pub(super) fn stopped_transfers(state: &Metadata, view: &LeaderView) -> Option<F
             Item::of(Subject::Directory(directory), text)
         },
     );
+
     let remedy = "Type its command again, or start its mirror. Only if the source is lost or the rollback is not \
                   wanted, `cairn mirror end DIRECTORY` gives it up, or says how to.";
     Some(problem(

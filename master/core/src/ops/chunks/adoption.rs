@@ -15,6 +15,7 @@ impl ChunkOps<'_> {
         require_rules(self.step.rules, Feature::Tiers, "a policy for existing files")?;
         let about = format_args!("at most {ADOPTING_FILES_MAX} files at a time");
         require(files.len() <= ADOPTING_FILES_MAX, Code::BadArgument, about)?;
+
         let mut unfinished = vec![];
         for id in files.iter().copied() {
             let Some((file, adoption)) =
@@ -22,10 +23,12 @@ impl ChunkOps<'_> {
             else {
                 continue;
             };
+
             let mut parts = file.parts().iter().skip(first as usize).map(|part| part.handle);
             let handles: Vec<ChunkHandle> = parts.by_ref().take(ADOPTED_CHUNKS_MAX as usize).collect();
             unfinished.extend(parts.next().map(|_| id));
             drop(parts);
+
             self.namespace.set_stamp(id, adoption.stamp.clone());
             for handle in handles.into_iter().filter(|handle| *handle != ChunkHandle::HOLE) {
                 let replicas = adoption.replicas_of(self.storage, handle);

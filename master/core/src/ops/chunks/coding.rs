@@ -28,15 +28,18 @@ impl ChunkOps<'_> {
             require(!is_void, Code::RepairVoid, handle)?;
             return self.storage.config_for_store(handle);
         }
+
         let Some((plan, built)) = self.storage.jobs_mut().progress_mut(handle) else {
             self.storage.jobs_mut().remove(&handle);
             self.storage.discard_old_copies(self.step, handle);
             return self.storage.config_for_store(handle);
         };
+
         let targets = plan.targets(handle);
         if report == JobReport::Built {
             *built |= 1 << targets.iter().position(|(target, _)| *target == store).expect("it was awaited");
         }
+
         let plan = plan.clone();
         let are_built = are_built(*built, targets.len());
         let may_switch = are_built && targets.iter().all(|(store, _)| self.storage.stores().is_up(*store));
@@ -69,6 +72,7 @@ impl ChunkOps<'_> {
                 require(!matches!(report, JobReport::Switch { .. }), Code::RepairVoid, handle)?;
             }
         }
+
         self.storage.config_for_store(handle)
     }
 }

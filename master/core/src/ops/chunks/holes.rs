@@ -42,16 +42,19 @@ impl ChunkOps<'_> {
             offset < start
         });
         let Some(index) = index else { return self.add_chunk_behind_hole(id, offset, hint, now) };
+
         let hole = file.parts()[index];
         start -= hole.length;
         if hole.handle != ChunkHandle::HOLE {
             return Ok(MasterReply::Chunk(self.contents().chunk_info(id, index)?));
         }
+
         let policy = self.namespace.stamp_of(self.namespace.tree(), id).clone();
         let whole = policy.chunk_bytes.unwrap_or(CHUNK_BYTES_MAX);
         let from = (offset / whole * whole).max(start);
         let to = (offset / whole * whole + whole).min(start + hole.length);
         let handle = self.storage.new_chunk(self.step, id, &policy, hint, FillLimit::Ordinary)?;
+
         let mut inode = self.namespace.tree().inodes()[&id].clone();
         inode.file_mut().fill_hole(index, handle, from - start, to - from);
         self.namespace.tree_mut().put_inode(id, inode);
@@ -61,6 +64,7 @@ impl ChunkOps<'_> {
             chunk.length = to - from;
             chunk.sealed = true;
         });
+
         let index = index + usize::from(from > start);
         Ok(MasterReply::Chunk(self.contents().chunk_info(id, index)?))
     }
@@ -82,6 +86,7 @@ impl ChunkOps<'_> {
             gap > 0 && offset < i64::MAX as u64 && !self.namespace.tree().inodes()[&id].has_open_chunk;
         let about = "the offset lies beyond the end of the file";
         require(is_possible && self.step.has(Feature::FillsBeyondEnd), Code::BeyondEnd, about)?;
+
         let demand = QuotaDemand::new(Totals::NOTHING, Totals::of_bytes(gap + 1));
         let handle = self.new_chunk_for(id, demand, hint, FillLimit::Ordinary)?;
         self.namespace.push_part(self.step, id, ChunkHandle::HOLE, gap);

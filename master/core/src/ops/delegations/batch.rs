@@ -33,6 +33,7 @@ impl DelegationOps<'_> {
             // This is a retry after a lost reply.
             return Ok(());
         }
+
         let before = Savepoint::of(self.namespace, self.storage, self.history, self.sharing);
         let is_next = number == last + 1 || Mutant::BatchTwice.on();
         let done = if is_next && changes.len() <= BATCH_CHANGES_MAX {
@@ -47,11 +48,13 @@ impl DelegationOps<'_> {
         } else {
             Err(Refusal::new(Code::OutsideWindow, format!("batch {number} after {last}")))
         };
+
         if let Err(refusal) = done {
             before.restore(self.namespace, self.storage, self.history, self.sharing);
             self.sharing.delegations_mut().remove_holder(holder);
             return Err(Refusal::new(Code::ClientEnded, format!("a delayed change was refused: {refusal}")));
         }
+
         self.sharing.set_last_batch(holder, number);
         Ok(())
     }
@@ -183,12 +186,14 @@ impl DelegationOps<'_> {
             file,
         )?;
         require_at(self.namespace.tree().child(place.directory, &place.name).is_none(), Code::Exists, path)?;
+
         let parts = self.namespace.tree().file(file).expect("just seen").parts();
         let before: u64 = parts.iter().rev().skip(1).map(|part| part.length).sum();
         let last = parts.last().filter(|part| part.handle != ChunkHandle::HOLE).map(|part| part.handle);
         if let Some(handle) = last.filter(|_| length > before) {
             self.chunk_ops().grow_chunk(handle, length - before)?;
         }
+
         let seals = self.step.has(Feature::WideDelegations) && mode & NAME_SEALS != 0;
         if seals
             && self.namespace.tree().inodes()[&file].has_open_chunk
@@ -196,11 +201,13 @@ impl DelegationOps<'_> {
         {
             self.chunk_ops().declare_length(file, length);
         }
+
         let mut inode = self.namespace.tree().inodes()[&file].clone();
         debug_assert_eq!(inode.parent, NO_PARENT);
         inode.set_mode((mode & 0o7777) as u16);
         let inode = inode.with_owner(owner, &self.namespace.tree().inodes()[&place.directory]);
         self.namespace.tree_mut().put_inode(file, inode);
+
         let replication = self.namespace.tree().policy_of(place.directory).replication;
         self.chunk_ops().raise_replication(file, replication);
         self.namespace.forget_unnamed(file);

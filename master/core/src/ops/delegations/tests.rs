@@ -85,9 +85,11 @@ fn a_directory_is_removed_only_after_its_own_holder_has_returned_it() {
     let conflict = |masters: &Masters, mutation| {
         masters.state.conflicts().mutation_conflict(Requester::Client(CLIENT), &mutation)
     };
+
     let wanted = Some(DelegationConflict { holder: HOLDER, directory, recalls_all: false });
     let remove = Mutation::Unlink { path: path.clone(), recursive: false, only: ExpectedKind::Anything };
     assert_eq!(conflict(&masters, remove.clone()), wanted);
+
     let set = |name: &[u8]| Mutation::SetXattr {
         path: path.clone(),
         name: name.into(),
@@ -100,17 +102,21 @@ fn a_directory_is_removed_only_after_its_own_holder_has_returned_it() {
         wanted,
         "its holder cannot let new inodes inherit lists"
     );
+
     let from = entry_path(FileId::ROOT, b"other");
     let replace = Mutation::Rename { from, to: path.clone(), replace: true };
     assert_eq!(conflict(&masters, replace), wanted);
     let rename = Mutation::Rename { from: path, to: entry_path(FileId::ROOT, b"e"), replace: true };
     assert_eq!(conflict(&masters, rename), None, "it stays");
+
     let policy = Mutation::SetPolicy { path: inode_path(directory), policy: Default::default() };
     let all = Some(DelegationConflict { holder: HOLDER, directory, recalls_all: true });
     assert_eq!(conflict(&masters, policy), all, "its holder creates files by the present policy");
+
     // A quota is set after a look at the usage, which must find a new directory.
     let usage = MasterRequest::Usage { path: entry_path(directory, b"new") };
     assert_eq!(masters.state.conflicts().delegation_conflict(Requester::Other, &usage), wanted);
+
     let directories = vec![directory];
     masters.delegation(DelegationRequest::Return { holder: HOLDER, directories, recalled: true });
     assert_eq!(conflict(&masters, remove), None);
@@ -128,6 +134,7 @@ fn a_change_concerns_its_names_and_the_attributes_in_every_directory_that_names_
     };
     let owner = Owner { uid: 0, gid: 0 };
     let mkdir = |path: &[u8]| Mutation::Mkdir { path: path.into(), parents: false, mode: 0o755, owner };
+
     let root = FileId::ROOT;
     let d = FileId(2);
     let x = FileId(3);
@@ -135,6 +142,7 @@ fn a_change_concerns_its_names_and_the_attributes_in_every_directory_that_names_
     let target = b"t".to_vec();
     apply(&mut state, Mutation::Symlink { path: b"/x".into(), target, parents: false, owner });
     apply(&mut state, Mutation::Link { from: b"/x".into(), to: b"/d/y".into() });
+
     let place = |directory, name: Option<&[u8]>, inode, kind| {
         let name = name.map(<[u8]>::to_vec);
         AffectedEntry { directory, name, inode, kind }
@@ -145,9 +153,11 @@ fn a_change_concerns_its_names_and_the_attributes_in_every_directory_that_names_
         let only = ExpectedKind::Anything;
         Mutation::Unlink { path: path.into(), recursive, only }
     };
+
     let named = place(root, Some(b"x"), Some(x), changed);
     let linked = place(d, None, Some(x), changed);
     assert_eq!(state.caches().affected_entries(&unlink(b"/x", false)), vec![named, linked]);
+
     let whole = Mutation::Mkdir { path: b"/a/b".into(), parents: true, mode: 0o755, owner };
     let missing = place(root, Some(b"a"), None, changed);
     assert_eq!(
@@ -155,10 +165,12 @@ fn a_change_concerns_its_names_and_the_attributes_in_every_directory_that_names_
         vec![missing],
         "nobody knows what is in a new directory"
     );
+
     let moves = Mutation::Rename { from: b"/d".into(), to: b"/e".into(), replace: true };
     let from = [place(root, Some(b"d"), Some(d), for_paths), place(d, None, Some(d), changed)];
     let to = place(root, Some(b"e"), None, changed);
     assert_eq!(state.caches().affected_entries(&moves), [&from[..], &[to]].concat());
+
     let passed = place(root, Some(b"d"), Some(d), CacheEffect::Traversed);
     let below = [passed, place(d, Some(b"z"), None, changed)];
     assert_eq!(state.caches().affected_entries(&mkdir(b"/d/z")), below, "its path leads through `d`");

@@ -23,6 +23,7 @@ impl Mutations<'_> {
             }
             Err(refusal) => return MasterReply::refused(refusal.code, refusal.about),
         };
+
         match (reply, &mutation) {
             (MasterReply::Refused { code, about, leader }, _) => {
                 let Refusal { code, about } = replaced.restore(Refusal { code, about });

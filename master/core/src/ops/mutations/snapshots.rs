@@ -18,6 +18,7 @@ impl Mutations<'_> {
         let directory = self.namespace.tree().directory_at(path)?;
         require_at(self.namespace.tree().is_live(directory), Code::NotFound, path)?;
         let find = |name: &[u8]| or_not_found(self.history.snapshots().find(directory, name), name);
+
         match change {
             SnapshotChange::Hold { snapshot, hold, ms } => {
                 let number = find(snapshot)?;

@@ -59,6 +59,7 @@ impl ObjectOps<'_> {
         if request.deletions.is_empty() {
             return Ok(vec![]);
         }
+
         let bucket = self.keys().resolve_bucket(by, &request.bucket)?;
         let needs_bucket = request.deletions.iter().any(|deletion| !matches!(deletion, Deletion::Unnamed(_)));
         // `NoRight` is reported per deletion. Otherwise the form of the reply would reveal whether the bucket
@@ -69,6 +70,7 @@ impl ObjectOps<'_> {
         {
             return Err(refusal);
         }
+
         let mut delete = |deletion: &Deletion| match deletion {
             Deletion::Key { key, condition } => self.delete_key(&bucket, key, *condition, request.trash, now),
             Deletion::Unnamed(file) => {

@@ -40,6 +40,7 @@ impl ObjectOps<'_> {
             Code::Delegated,
             id,
         )?;
+
         let bucket = self.keys().resolve_bucket(None, &location)?;
         let must_keep = keeps_history
             || self
@@ -47,6 +48,7 @@ impl ObjectOps<'_> {
                 .history_keepers()
                 .any(|client| self.namespace.is_keeper_in(self.access, client, id));
         let mut ops = self.with_step(Step { keeps_history: must_keep, ..self.step });
+
         let results = deletions
             .iter()
             .map(|deletion| ops.delete_expired(&bucket, deletion, uses_trash || must_keep, now));

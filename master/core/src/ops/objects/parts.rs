@@ -50,6 +50,7 @@ impl ObjectOps<'_> {
             self.trees().entry_count(directory) <= Some(PARTS_MAX + LEFT_OUT_MAX as u64),
             "too many parts",
         )?;
+
         let left_out: BTreeSet<&FileId> = left_out.iter().collect();
         let used = self
             .namespace
@@ -59,6 +60,7 @@ impl ObjectOps<'_> {
         let files: Vec<FileId> = used.map(|(id, _)| id).filter(|id| self.trees().is_file(*id)).collect();
         let versions = files.iter().map(|id| self.objects().object_info(*id).version);
         require_at(Version::digest(versions) == digest, Code::PartsChanged, upload.key)?;
+
         // A part with `Origin::Put` has never left this directory. So if any snapshot holds the part, the
         // directory's latest snapshot does, and one search serves all parts.
         let snapshot = self.history.snapshots().values().rev().find(|snapshot| snapshot.contains(directory));
@@ -71,9 +73,11 @@ impl ObjectOps<'_> {
             let is_as_put =
                 inode.origin() == Origin::Put && !inode.has_open_chunk && !self.sharing.is_overwriting(*id);
             can_move(is_as_put, "a part was changed through a mount")?;
+
             chunks += file.parts().len();
             length = length.saturating_add(file.length());
             can_move(chunks <= MOVED_CHUNKS_MAX && length <= i64::MAX as u64, "too many chunks")?;
+
             let is_needed = snapshot.is_some_and(|snapshot| snapshot.holds_file(*id))
                 || file.parts().iter().any(|part| self.history.snapshots().is_forking(part.handle));
             can_move(!is_needed || Mutant::NeededPartsMoved.on(), "a snapshot holds a part")?;

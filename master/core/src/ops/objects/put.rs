@@ -84,11 +84,13 @@ impl ObjectOps<'_> {
         let object = if put.condition == Condition::Absent { there } else { self.keys().object_at(place) };
         self.objects().check_object_condition(put.condition, object, place.key)?;
         let attributes = self.namespace.validated_attributes(there, &put.attributes)?;
+
         if let Some(id) = there {
             self.namespace.check_metadata_quota(self.step, id, &attributes)?;
             self.namespace.update_object_metadata(id, attributes, put.tag, now);
             return Ok(id);
         }
+
         let missing = self.missing_directories(place, place.names.len())?;
         // The first upload counts as one entry, although it also creates the bucket's uploads directory.
         let is_first_upload = self.step.has(Feature::Ledger)
@@ -103,6 +105,7 @@ impl ObjectOps<'_> {
             attribute_bytes: attributes_len(&attributes),
         };
         self.check_put_quotas(bucket, place, &usage)?;
+
         let id = self.make_directories(bucket, place, place.names.len(), now);
         self.namespace.tree_mut().change(id, |inode| inode.set_origin(Origin::DirectoryKey));
         self.namespace.set_object_metadata(id, attributes, put.tag);
@@ -129,6 +132,7 @@ impl ObjectOps<'_> {
         {
             return Err(Refusal::new(Code::BadArgument, "the key lies in the directory of its own upload"));
         }
+
         let data = self.data_of(by, bucket, &put.source, upload.as_ref())?;
         self.objects().check_object_condition(put.condition, self.keys().object_at(place), place.key)?;
         let depth = place.names.len() - 1;
@@ -140,11 +144,13 @@ impl ObjectOps<'_> {
         // A symlink or special file is not an object, but `Condition::Absent` must not replace it either.
         require_at(old.is_none() || put.condition != Condition::Absent, Code::Exists, place.key)?;
         let attributes = self.namespace.validated_attributes(None, &put.attributes)?;
+
         if let ObjectData::Moved(file, from) = &data
             && from.key == place.key
         {
             return Ok(*file);
         }
+
         // A moved object keeps the attributes that it has.
         let attribute_bytes =
             if matches!(data, ObjectData::Moved(..)) { 0 } else { attributes_len(&attributes) };
@@ -160,6 +166,7 @@ impl ObjectOps<'_> {
         }
         let parent = self.make_directories(bucket, place, depth, now);
         let name = place.names[depth];
+
         let (file, parts) = match data {
             ObjectData::Moved(file, from) => {
                 self.move_key(&from, parent, name, now);
@@ -173,6 +180,7 @@ impl ObjectOps<'_> {
             ObjectData::Empty => (self.namespace.new_file(parent, None, now), None),
             ObjectData::Parts(parts) => (self.namespace.new_file(parent, parts.policy, now), Some(parts)),
         };
+
         self.link_new_inode(file, parent, name, FILE_MODE, now);
         if let Some(upload) = &upload {
             self.remove_upload(upload, now);
@@ -231,6 +239,7 @@ impl ObjectOps<'_> {
                 Totals::NOTHING
             }
         };
+
         let (file, source) = match data {
             ObjectData::Empty => (Totals::of_entries(1), upload),
             ObjectData::File(_, length) | ObjectData::Parts(UploadParts { length, .. }) => {
@@ -252,6 +261,7 @@ impl ObjectOps<'_> {
         if self.namespace.quotas().is_empty() {
             return Ok(());
         }
+
         let deepest = place.inodes[place.inodes.len().min(place.names.len()) - 1];
         for directory in self
             .namespace
@@ -266,6 +276,7 @@ impl ObjectOps<'_> {
             let kind = DemandKind::NewName { directory: deepest };
             let demand =
                 QuotaDemand { freed: minus, added: plus, kind, adds_attributes: usage.attribute_bytes > 0 };
+
             self.namespace.check_quota(self.step, directory, &demand).map_err(|refusal| {
                 let depth = place.inodes.iter().position(|at| *at == directory);
                 let about = match depth.filter(|depth| bucket.can_see(&place.inodes[..=*depth])) {

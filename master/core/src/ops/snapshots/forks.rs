@@ -50,6 +50,7 @@ impl SnapshotOps<'_> {
         let members = self.storage.chunks().holders(chunk).replicas().to_vec();
         let primary = chunk.primary;
         self.refuse_write_if_dropped(handle)?;
+
         if self.history.snapshots().latest_needing(handle, self.storage.chunks()).is_none() {
             self.history.snapshots_mut().abandon_fork(handle, self.storage.removals_mut());
             // The snapshot that needed the whole chunk is gone, so the file's truncation now applies to the
@@ -67,6 +68,7 @@ impl SnapshotOps<'_> {
             }
             return Ok(StoreReply::Fork { to: None, snapshot });
         }
+
         let to = self.history.snapshots().pending_fork_in(handle, epoch).unwrap_or_else(|| {
             self.history.snapshots_mut().abandon_fork(handle, self.storage.removals_mut());
             let to = self.storage.chunks_mut().allocate_handle();

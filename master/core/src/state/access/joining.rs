@@ -42,6 +42,7 @@ impl Access {
             }
         };
         let too_old = || refuse(Code::NoRight, format!("the join token is unknown or too old; {again}"));
+
         // Anybody can send a wrong token, so check it before the costly search among all members.
         let Some(token) = self.tokens.get(token) else { return too_old() };
         let known = self.member_with_key(&applicant.key);
@@ -52,6 +53,7 @@ impl Access {
         if let Some(known) = known.filter(|_| applicant.role.rights().is_none()) {
             return check_role(known, &applicant.role).map(|()| Some(known));
         }
+
         match applicant.role {
             Role::Server { .. } => Ok(None),
             Role::Master { .. } if (self.masters.len() as u64) < token.masters_max => Ok(None),

@@ -82,6 +82,7 @@ impl Access {
             history_keepers: _,
             client_roots: _,
         } = self;
+
         authorities.iter_mut().for_each(|authority| authority.private = Secret::default());
         *tokens = SmallMap::new();
         secrets.clear();

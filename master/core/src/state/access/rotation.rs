@@ -73,6 +73,7 @@ impl Access {
         if record.key == key {
             return Ok(MasterReply::Done);
         }
+
         require(self.is_rotating(), Code::Unexpected, "no rotation is in progress")?;
         if !self.needs_renewal(who) {
             let why = format!(
@@ -83,6 +84,7 @@ impl Access {
         if let Some(other) = self.member_with_key(&key) {
             return refuse(Code::Exists, format!("{other} has this key"));
         }
+
         self.old_master_keys.insert(master, record.key);
         self.masters.insert(master, MemberRecord { key, ..record });
         self.renewed_members.insert(who, ());

@@ -59,6 +59,7 @@ impl Access {
     ) -> Answer<MasterReply> {
         require_rules(step.rules, Feature::Objects, "S3 keys")?;
         new.check()?;
+
         let added = |client| Ok(MasterReply::Access(AccessReply::S3KeyAdded(client)));
         let rights = Rights { root: new.root, write: new.write, admin: false };
         if let Some((client, known)) = self.s3_keys.iter().find(|(_, known)| known.id == new.id) {
@@ -68,11 +69,13 @@ impl Access {
                 refuse(Code::Exists, format!("the S3 key {} has this access key ID", known.name))
             };
         }
+
         self.may_name_client(&new.name)?;
         namespace.require_live_directory(new.root)?;
         if self.s3_keys.len() >= S3_KEYS_MAX {
             return refuse(Code::Busy, "the cluster has its most S3 keys; remove some");
         }
+
         let NewS3Key { name, id, secret, ms, .. } = new.clone();
         let client = ClientNumber(self.next_client);
         self.next_client = client.0.saturating_add(1);

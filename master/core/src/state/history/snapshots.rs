@@ -317,6 +317,7 @@ impl History {
                 },
             fork_origins: origins,
         } = &self.snapshots;
+
         for ((of, number), fork) in forks.iter() {
             assert_eq!(origins.get(fork), Some(&(*of, *number)), "{fork} is a fork of {of}");
             assert!(
@@ -325,10 +326,12 @@ impl History {
             );
         }
         assert_eq!(forks.len(), origins.len());
+
         assert!(self.retention.marks().keys().all(|number| self.snapshots.contains_key(number)));
         assert!(
             self.retention.plans().keys().all(|directory| namespace.tree().inodes().contains_key(directory))
         );
+
         for (_, handle) in kept.keys() {
             let chunk = storage.chunks().get(handle).expect("what is kept exists");
             let live = namespace
@@ -337,6 +340,7 @@ impl History {
                 .is_some_and(|f| f.parts().iter().any(|p| p.handle == *handle));
             assert!(!live, "{handle} is kept for snapshots, and live");
         }
+
         for (number, snapshot) in self.snapshots.iter() {
             let root = snapshot.head.root;
             assert!(namespace.tree().path_of(root).is_some(), "the directory of a snapshot is gone");
@@ -351,6 +355,7 @@ impl History {
                     assert_eq!(chunk.file, id, "{handle} has left a file that snapshot {number} holds");
                 }
             }
+
             let range = (*number, ChunkHandle(0))..=(*number, ChunkHandle(u64::MAX));
             assert_eq!(
                 snapshot.head.kept_chunks,
@@ -358,6 +363,7 @@ impl History {
                 "snapshot {number}: wrong number of kept chunks"
             );
         }
+
         for to in self.clones.keys() {
             assert!(storage.chunks().get(to).is_none(), "{to} is both a chunk and an unfinished clone");
         }

@@ -115,12 +115,14 @@ impl Journal {
                 return ControlFlow::Break(MasterReply::refused(Code::Forgotten, request));
             }
         };
+
         if request.seq < client.lowest_seq {
             return ControlFlow::Break(MasterReply::refused(Code::OutsideWindow, request));
         }
         if let Ok(at) = client.answers.binary_search_by_key(&request.seq, |(seq, _)| *seq) {
             return ControlFlow::Break((*client.answers[at].1).clone());
         }
+
         client.lowest_seq = client.lowest_seq.max(lowest.min(request.seq));
         if request.seq - client.lowest_seq >= CLIENT_ANSWERS_MAX {
             return ControlFlow::Break(MasterReply::refused(Code::OutsideWindow, request));

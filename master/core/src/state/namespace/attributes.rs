@@ -61,6 +61,7 @@ impl Namespace {
             (None, _) if value.is_none() => return refuse(Code::NoSuchAttribute, name),
             _ => {}
         }
+
         let bytes = self.tree.extras().get(&id).map_or(0, |e| e.xattr_bytes());
         let freed = at.map_or(0, |at| name.len() + known[at].1.len());
         let taken = value.map_or(0, |value| name.len() + value.len());
@@ -71,6 +72,7 @@ impl Namespace {
             id,
             QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) },
         )?;
+
         let value = match value {
             Some(value) if !self.apply_acl_xattr(step, id, name, value)? => None,
             value => value,
@@ -101,11 +103,13 @@ impl Namespace {
         )?;
         require_at(new.has_key.is_none() || self.tree.is_directory(id), Code::NotADirectory, path)?;
         new.xattrs.iter().try_for_each(|(name, _)| require_xattr_name(name))?;
+
         let old = self.tree.extras().get(&id);
         let kept = old.filter(|_| adds_xattrs).into_iter().flat_map(|old| &old.xattrs);
         let xattrs: BTreeMap<Vec<u8>, Vec<u8>> = kept.chain(&new.xattrs).cloned().collect();
         let taken: usize = xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
         require_at(taken <= XATTR_BYTES_MAX, Code::AttributesTooBig, path)?;
+
         let freed = old.map_or(0, |old| old.xattr_bytes());
         let [minus, plus] = [freed, taken].map(|bytes| self.attribute_cost(step, bytes as u64));
         self.check_inode_quotas(
@@ -113,6 +117,7 @@ impl Namespace {
             id,
             QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) },
         )?;
+
         self.tree.change_extra(id, |extra| extra.xattrs = xattrs.into_iter().collect());
         self.tree.set_times(id, SetTime::At(new.atime_ns), SetTime::At(new.mtime_ns), now);
         self.tree.set_tag(id, new.tag);

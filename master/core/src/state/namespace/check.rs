@@ -29,6 +29,7 @@ impl Namespace {
                 "{name}: its directory is missing in the inode"
             );
         }
+
         for (id, inode) in self.tree.inodes().iter() {
             match &inode.body {
                 Body::Directory { entries, directories } => {
@@ -37,6 +38,7 @@ impl Namespace {
                     assert_eq!(*entries, children.len() as u64, "{id} counts its entries wrongly");
                     let dirs = children.iter().filter(|child| self.tree.is_directory(**child)).count();
                     assert_eq!(*directories, dirs as u64, "{id} counts its directories wrongly");
+
                     common::cold::sort(&mut children);
                     children.dedup();
                     let sum = children
@@ -50,6 +52,7 @@ impl Namespace {
                 Body::File(file) => file.check(),
                 Body::Symlink { .. } | Body::Special { .. } => {}
             }
+
             let named = names.get(&id).copied().unwrap_or(0);
             assert_eq!(self.tree.link_count(id), named, "{id}: wrong number of names");
         }

@@ -85,6 +85,7 @@ impl Namespace {
         if self.ledger.is_empty() {
             return;
         }
+
         let changed = self.tree.changed_inodes().iter().map(|(id, _)| *id).chain(resized_tops);
         touched.extend(changed.filter(|id| self.ledger.charge(*id).is_some()));
         while let Some(top) = touched.pop_first() {
@@ -96,6 +97,7 @@ impl Namespace {
                     now.into_iter().for_each(|now| self.ledger.report_open(now, file, at_ns));
                 }
             }
+
             if self.tree.inodes().get(&top).is_some_and(|inode| inode.parent == NO_PARENT) {
                 self.ledger.set_booking(top, self.compute_booking(step, top))
             } else {

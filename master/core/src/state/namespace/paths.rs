@@ -32,6 +32,7 @@ impl Namespace {
         let mut at = self.tree.walk(from, &[], path)?;
         require_at(self.tree.is_directory(at), Code::NotADirectory, path)?;
         require_at(self.tree.is_live(at), Code::NotFound, path)?;
+
         let mut missing = dirs.len();
         for (i, name) in dirs.iter().enumerate() {
             match self.tree.child(at, name) {
@@ -44,6 +45,7 @@ impl Namespace {
                 None => return refuse(Code::NotFound, path),
             }
         }
+
         if missing < dirs.len() {
             let made = Totals::of_entries((dirs.len() - missing) as u64);
             self.within_quotas(step, at, Totals::NOTHING, made, |_| false)?;
@@ -72,16 +74,19 @@ impl Namespace {
         if one == other {
             return Ok(MasterReply::Done);
         }
+
         self.tree.check_sticky_bit(user, one_parent, one, a)?;
         self.tree.check_sticky_bit(user, other_parent, other, b)?;
         self.tree.refuse_move_into_itself(one, other_parent, b)?;
         self.tree.refuse_move_into_itself(other, one_parent, a)?;
+
         let weights = [one, other].map(|id| self.quota_cost(step, id));
         let both = |at: FileId| self.tree.upwards(at).collect::<Vec<_>>();
         let above_one = both(one_parent);
         let above_other = both(other_parent);
         self.within_quotas(step, other_parent, weights[1], weights[0], |dir| above_one.contains(&dir))?;
         self.within_quotas(step, one_parent, weights[0], weights[1], |dir| above_other.contains(&dir))?;
+
         let one = self.tree.take_name(one_parent, &one_name, now);
         let other = self.tree.take_name(other_parent, &other_name, now);
         self.tree.put_name(step.rules, other, one_parent, one_name, now);

@@ -151,10 +151,12 @@ mod tests {
             "a client's own changes are left out"
         );
         assert_eq!(state.caches().changes_for(None, ClientId(2), first.until_ns).files, Some(vec![]));
+
         let a = state.lookup().stat(b"/a").unwrap().file;
         apply(&mut state, 1, 2, 2, chmod("/a"));
         let second = state.caches().changes_for(None, ClientId(2), first.until_ns);
         assert_eq!(second.files, Some(vec![(a, false)]));
+
         let unlink = Mutation::Unlink { path: "/a".into(), recursive: false, only: ExpectedKind::Anything };
         apply(&mut state, 1, 3, 3, unlink);
         let third = state.caches().changes_for(None, ClientId(2), second.until_ns);
@@ -178,6 +180,7 @@ mod tests {
         recent.push(change(7));
         recent.push(Change { at_ns: 8, ..change(7) });
         assert_eq!(recent.changes.len(), 1, "equal changes are merged");
+
         let mut state = Metadata::new();
         state.apply(&LogCommand {
             log_time_ns: 9,
@@ -188,6 +191,7 @@ mod tests {
         state.sharing_mut().recent_changes = recent;
         assert_eq!(state.caches().changes_for(None, ClientId(2), 4).files, None);
         assert_eq!(state.caches().changes_for(None, ClientId(2), 5).files, Some(vec![(FileId(1), false)]));
+
         (0..=CHANGES_MAX as u64).for_each(|n| state.sharing_mut().recent_changes.push(change(10 + n)));
         assert_eq!(state.sharing().recent_changes.changes.len(), CHANGES_MAX);
         assert_eq!(state.caches().changes_for(None, ClientId(2), 9).files, None);

@@ -153,6 +153,7 @@ impl Locks {
         let limit = limit.clamp(1, LOCKS_PAGE_MAX) as usize;
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let claims = self.tables.claims.range((from, Bound::Unbounded));
+
         let item = |((of, holder), claim): (&ClaimKey, &Claim)| LockItem {
             of: *of,
             path: tree.path_of(of.file),
@@ -165,6 +166,7 @@ impl Locks {
             let path = item.path.as_ref().map_or(0, Vec::len);
             path + item.name.len() + item.ranges.len() * size_of::<LockRange>()
         };
+
         let items = crate::page(claims.map(item), limit, bytes);
         let last = items.last().map(|item| (item.of, item.holder));
         let more = last.is_some_and(|last| {
@@ -193,6 +195,7 @@ impl Locks {
         if let Some(other) = self.conflict(of, holder, &range) {
             return Err(if other.is_widened { Code::Recalled } else { Code::Locked }.into());
         }
+
         let alone = self.claims_of(of).all(|(other, _)| other == holder);
         let contended = self
             .tables
@@ -203,6 +206,7 @@ impl Locks {
         if before.is_none() && *claims >= HOLDER_CLAIMS_MAX {
             return Err(Refusal::new(Code::TooManyLocks, format!("in {HOLDER_CLAIMS_MAX} files")));
         }
+
         let mut claim = before.unwrap_or_default();
         if alone && !contended {
             claim = Claim { ranges: [LockRange::ALL].into_iter().collect(), is_widened: true };
@@ -212,6 +216,7 @@ impl Locks {
         if claim.ranges.len() > CLAIM_RANGES_MAX {
             return Err(Refusal::new(Code::TooManyLocks, format!("{CLAIM_RANGES_MAX} ranges of a file")));
         }
+
         let reply = MasterReply::Claimed { ranges: claim.ranges.clone(), wide: claim.is_widened };
         self.put_claim(of, holder, Some(claim));
         Ok(reply)

@@ -17,6 +17,7 @@ impl Storage {
             assert!(members.contains(&chunk.primary), "{handle}: its primary is no replica");
         }
         assert!(self.chunks.index().is_index_of(self.chunks.iter()), "the index of chunks is wrong");
+
         for (handle, repair) in &self.repairs.tables().repairs {
             let chunk = self.chunks.get(handle).expect("what is repaired exists");
             assert_eq!(chunk.epoch, repair.epoch, "{handle}: a repair of an older epoch");
@@ -25,6 +26,7 @@ impl Storage {
                 "{handle}: the target of a repair is a replica already"
             );
         }
+
         for (handle, from) in &self.repairs.tables().moves {
             let chunk = self.chunks.get(handle).expect("what is moved exists");
             assert!(

@@ -93,6 +93,7 @@ impl Storage {
             client_rack: hint.near,
             salt: hint.salt,
         };
+
         if is_sampled(self, step) {
             self.stores.keep_pool(request.label);
         }
@@ -100,6 +101,7 @@ impl Storage {
         let about = format_args!("{} of {want} replicas could be placed", members.len());
         require(members.len() >= MIN_REPLICAS.min(want as usize), Code::NoServers, about)?;
         members.iter().for_each(|id| self.stores.on_placed(*id, step.clock_ns));
+
         let handle = self.chunks.allocate_handle();
         let primary = members[0];
         let epoch = Epoch::first(step.generation);
@@ -162,6 +164,7 @@ impl Storage {
             return self.config_for_store(handle);
         }
         self.may_remove_replicas(step, handle, remove)?;
+
         let mut chunk = chunk.clone();
         let members = self.chunks.holders(&chunk).stores().iter().copied();
         let (leaving, stay): (Vec<StoreId>, Vec<StoreId>) = members.partition(|m| remove.contains(m));
@@ -171,6 +174,7 @@ impl Storage {
         let wanted = primary.filter(|p| stay.contains(p));
         let leads = wanted.or(present).or(next_live);
         chunk.primary = leads.ok_or_else(|| Refusal::new(Code::Frozen, handle))?;
+
         chunk.epoch = epoch.next();
         if chunk.code().is_none() {
             chunk.replica_set = self.chunks.intern_set(stay);
@@ -179,6 +183,7 @@ impl Storage {
                 .for_each(|id| self.removals.order_removal(&self.stores, id, handle, chunk.epoch));
         }
         self.chunks.put(handle, chunk);
+
         self.repairs.cancel(handle);
         self.abandon_job(handle);
         self.discard_copies_of_earlier_epochs(step, handle, None);

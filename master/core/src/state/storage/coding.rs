@@ -27,6 +27,7 @@ impl Storage {
         if chunk.epoch != epoch {
             return self.config_for_store(handle);
         }
+
         let holders = self.chunks.holders(chunk);
         let targets = plan.targets(handle);
         let fits = match (plan, holders) {
@@ -42,9 +43,11 @@ impl Storage {
             _ => false,
         };
         require(fits, Code::BadArgument, handle)?;
+
         let is_settling = matches!(self.jobs.get(&handle), Some(CodingJob::Settling { .. }));
         let are_up = targets.iter().all(|(store, _)| self.stores.is_up(*store));
         require(are_up && !is_settling && self.jobs.len() < JOBS_MAX, Code::Busy, handle)?;
+
         self.repairs.cancel(handle);
         self.abandon_job(handle);
         self.chunks.change(handle, |chunk| chunk.epoch = epoch.next());
@@ -87,6 +90,7 @@ impl Storage {
         self.repairs.cancel(handle);
         chunk.epoch = chunk.epoch.next();
         let epoch = chunk.epoch;
+
         let mut put_coded = |chunk: Chunk, code, stores: Vec<StoreId>| {
             let primary = if stores.contains(&chunk.primary) { chunk.primary } else { stores[0] };
             self.chunks.put_coded(handle, Chunk { primary, ..chunk }, code, stores, coding);
@@ -109,6 +113,7 @@ impl Storage {
                 }
             }
         }
+
         let now = self.chunks.copies(handle);
         for (store, copy) in before.into_iter().filter(|copy| !now.contains(copy)) {
             self.removals.order_removal(&self.stores, store, copy, epoch);
@@ -141,6 +146,7 @@ impl Storage {
                 }
                 continue;
             };
+
             let targets = plan.targets(handle);
             match *plan {
                 JobPlan::Encode { code, witness, .. } if chunk.primary == store => {
@@ -149,6 +155,7 @@ impl Storage {
                 JobPlan::Encode { code, witness, .. } if witness == store => add(JobRole::Witness { code }),
                 _ => {}
             }
+
             let Some(at) =
                 targets.iter().position(|(target, _)| *target == store).filter(|at| built >> at & 1 == 0)
             else {
@@ -182,6 +189,7 @@ impl Storage {
                 );
             }
         }
+
         for (handle, job) in self.jobs.iter() {
             let chunk = self.chunk(*handle).expect("the chunk of a job exists");
             match job {
@@ -198,6 +206,7 @@ impl Storage {
                 }
             }
         }
+
         for (store, _) in self.all_stores() {
             let all = self.tasks_in(store, self.jobs.iter().map(|(handle, job)| (*handle, job)));
             assert_eq!(self.tasks_of(store), all, "the index of jobs lacks a task of {store}");

@@ -125,6 +125,7 @@ pub(crate) fn place_within(
         let all = storage.all_stores().filter(move |(id, _)| storage.stores.is_drained(*id) == is_drained);
         all.filter(|(id, store)| can_take_chunk(&storage.stores, *id, store, request, room))
     };
+
     let mut chosen = vec![];
     // Pools lack the full stores, whose reserves are rarely asked for.
     if is_sampled(storage, step) && room == FillLimit::Ordinary {
@@ -132,6 +133,7 @@ pub(crate) fn place_within(
     } else {
         choose_stores(storage, step, request, &stores(false).collect::<Vec<_>>(), &mut chosen);
     }
+
     if chosen.len() < request.replicas && step.has(Feature::DrainsFillIn) {
         // Skip drained servers that are empty already: an administrator may remove them at any moment.
         let has_chunks = |server: ServerId| {
@@ -146,6 +148,7 @@ pub(crate) fn place_within(
             &mut chosen,
         );
     }
+
     // The primary is the replica that is closest to the client. The sort is stable.
     chosen.sort_by_key(|(_, s)| {
         (s.suspected, request.client_rack.is_empty() || s.register.rack != request.client_rack)

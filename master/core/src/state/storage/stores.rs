@@ -226,9 +226,11 @@ impl Stores {
                 return Err(Refusal::new(Code::WrongStore, why));
             }
         };
+
         let server = by.unwrap_or_else(|| self.server_of(register.server_uuid));
         let session = SessionId(self.tables.next_session);
         self.tables.next_session += 1;
+
         let (recent, recent_ns) = known.map_or((0, clock_ns), |(_, s)| (s.recent_chunks, s.last_placed_ns));
         let mut register = register.clone();
         register.store = Some(id);
@@ -241,6 +243,7 @@ impl Stores {
             last_placed_ns: recent_ns,
             suspected: false,
         };
+
         self.put_record(id, record);
         self.on_changed(id);
         Ok((id, server, session))

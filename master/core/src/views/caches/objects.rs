@@ -52,6 +52,7 @@ impl AffectedEntries<'_> {
         if path_inodes.len() <= names.len() {
             return;
         }
+
         for (depth, directory) in path_inodes[..names.len()].iter().enumerate().rev() {
             if trees
                 .namespace
@@ -62,6 +63,7 @@ impl AffectedEntries<'_> {
             {
                 return;
             }
+
             let gone = removed.entry(*directory).or_default();
             gone.insert(names[depth]);
             if depth == 0 || Some(gone.len() as u64) < trees.entry_count(*directory) {

@@ -33,6 +33,7 @@ impl Adoption {
             .take(LINK_PARENTS_MAX)
             .filter_map(|(at, _)| contents.namespace.asked_of(tree, *at));
         let asked = others.map(|asked| asked.policy().replication).fold(replication, Ord::max);
+
         // A file with several names loses no replicas: the administrator may not know its other names.
         let floor = contents.namespace.replication_floor(file);
         let may_withdraw =
@@ -40,6 +41,7 @@ impl Adoption {
         let chunks = contents.namespace.handles_of(file).take(ADOPTED_CHUNKS_MAX as usize);
         let had = chunks.map(|handle| contents.storage.attained_replicas(handle)).max();
         let kept = if may_withdraw && had.is_some() { floor.min(had) } else { floor };
+
         let stamp =
             Policy { replication: asked.max(kept), label, ..contents.namespace.stamp_of(tree, file).clone() };
         let replicas = if may_withdraw { asked } else { stamp.replication };

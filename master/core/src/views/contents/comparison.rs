@@ -72,6 +72,7 @@ impl Contents<'_> {
             }
             TreeVersion::Live => Subtree::new(self.namespace.tree().clone(), Some(query.directory)),
         });
+
         let mut changed = BTreeMap::new();
         if !base.is_empty() && !goal.is_empty() {
             let old = base.tree();
@@ -141,6 +142,7 @@ impl Comparison {
         let mut changed = self.changed.clone();
         let mut new_names = BTreeMap::new();
         let mut paths = KeptPaths::default();
+
         if !self.base.is_empty() && !self.goal.is_empty() {
             for ((directory, name), _) in self.goal.tree().dentries().diff_from(self.base.tree().dentries()) {
                 if self.base.contains(directory)
@@ -155,6 +157,7 @@ impl Comparison {
             changed.keys().for_each(|id| new.mark_inode(*id));
             new_names = find_new_names(&old, &new, &mut paths)?;
         }
+
         self.list_in_base(old, new_names, paths, emit)?;
         self.list_in_goal(&new, changed, emit)
     }
@@ -171,6 +174,7 @@ impl Comparison {
         let mut shorter: BTreeSet<FileId> = self.changed.keys().copied().filter(shrinks).collect();
         let linked = new_names.iter().filter(|(_, names)| names.slots.len() > names.lost).map(|(id, _)| id);
         shorter.iter().chain(linked).for_each(|id| walk.mark_inode(*id));
+
         walk.run(&mut |path, Visit { id, has_same_name, is_done, .. }| {
             if !is_done {
                 return Ok(());
@@ -178,6 +182,7 @@ impl Comparison {
             if shorter.remove(&id) {
                 emit(self.difference(path, id, Step::Shrink { length: length(&self.goal, id) }))?;
             }
+
             if let Some(NewNames { slots, lost }) = new_names.get_mut(&id) {
                 while (slots.len() > *lost || !has_same_name)
                     && let Some((slot, destination)) = slots.pop_front()
@@ -192,6 +197,7 @@ impl Comparison {
                     }
                 }
             }
+
             if has_same_name {
                 return Ok(());
             }
@@ -204,6 +210,7 @@ impl Comparison {
         let mut slot = 0;
         let mut first_paths = BTreeMap::<FileId, KeptPath>::new();
         let mut paths = KeptPaths::default();
+
         walk.run(&mut |path, Visit { id, is_shared, has_same_name, is_done }| {
             let is_directory = tree.is_directory(id);
             let step = match (is_done, is_shared) {

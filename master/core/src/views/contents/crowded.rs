@@ -45,6 +45,7 @@ impl ReclaimSearch {
         if round.frees_enough() {
             return ReclaimFinding::default();
         }
+
         let is_old = self.ended_ns.is_some_and(|at| claimed_ns > at.saturating_add(SEARCH_RESTART_NS));
         if is_old {
             *self = ReclaimSearch::default();
@@ -55,15 +56,18 @@ impl ReclaimSearch {
             };
         }
         self.crowded_stores.extend(round.crowded_stores());
+
         round.count_trash_over_quota();
         let puts = contents.namespace.silent_puts(claimed_ns).filter(|file| round.count_freed_bytes(*file));
         let mut reclaim =
             Reclaim { cutoff_ns: claimed_ns, puts: puts.take(RECLAIMED_ITEMS_MAX).collect(), trash: vec![] };
+
         round.refill_steps();
         let is_complete = self.search_trash(contents.namespace.trash(), &mut round, &mut reclaim);
         if is_complete {
             self.ended_ns.get_or_insert(claimed_ns);
         }
+
         let reclaim = Some(reclaim).filter(|reclaim| !reclaim.trash.is_empty() || !reclaim.puts.is_empty());
         let useless_until_ns = if is_complete && reclaim.is_none() { contents.step.clock_ns } else { 0 };
         ReclaimFinding { reclaim, exhausted_until_ns: useless_until_ns }
@@ -79,6 +83,7 @@ impl ReclaimSearch {
             if round.frees_enough() || reclaim.trash.len() == RECLAIMED_ITEMS_MAX {
                 return false;
             }
+
             let resumed = interrupted.take().filter(|walk| walk.entry() == *key);
             let is_resumed = resumed.is_some();
             let is_due = key.0 < reclaim.cutoff_ns;
@@ -89,6 +94,7 @@ impl ReclaimSearch {
                 (false, true) if rest.is_none() => passed = *key,
                 (false, _) => {}
             }
+
             if reclaim.trash.is_empty() && (is_resumed || round.is_out_of_steps()) {
                 self.cursor = Some(passed);
                 self.walk = rest.filter(|_| is_due);

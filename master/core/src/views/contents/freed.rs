@@ -93,6 +93,7 @@ impl<'a> SearchRound<'a> {
         while let Some(entry) = beyond.next().filter(|_| self.steps_left > 0) {
             self.search(entry, None);
         }
+
         let is_charged = |file: &FileId| {
             contents.namespace.ledger().charge(*file).is_some()
                 && contents.namespace.unnamed().can_be_named(*file)
@@ -123,6 +124,7 @@ impl<'a> SearchRound<'a> {
         if !tree.is_directory(entry.1) {
             return (self.count_deleted_file(entry.1), None);
         }
+
         let mut walk = resumed.unwrap_or_else(|| TrashWalk { entry, directories: vec![(entry.1, vec![])] });
         let mut frees_space = false;
         while let Some((directory, from)) = walk.directories.pop() {
@@ -159,6 +161,7 @@ impl<'a> SearchRound<'a> {
         let contents = self.contents;
         let parts = contents.namespace.tree().file(file).map_or(&[][..], |body| body.parts());
         self.steps_left = self.steps_left.saturating_sub(parts.len());
+
         let mut frees_space = false;
         for part in parts {
             let Some(chunk) = contents.storage.chunks().get(&part.handle) else { continue };
@@ -168,6 +171,7 @@ impl<'a> SearchRound<'a> {
             {
                 continue;
             }
+
             let bytes = match holders {
                 ChunkStores::Replicas { .. } => chunk.length,
                 ChunkStores::Strips { code, .. } => chunk.length / code.data() as u64,

@@ -38,6 +38,7 @@ impl Contents<'_> {
         if range.end > length {
             self.namespace.may_grow(self.step, id, Totals::of_bytes(range.end - file.length()))?;
         }
+
         let overlap = |start: u64, end: u64| end.min(range.end).saturating_sub(start.max(range.start));
         let mut needed = overlap(length, u64::MAX);
         let mut start = 0;
@@ -45,6 +46,7 @@ impl Contents<'_> {
             needed += if part.handle == ChunkHandle::HOLE { overlap(start, start + part.length) } else { 0 };
             start += part.length;
         }
+
         let policy = self.namespace.stamp_of(tree, id);
         let Space { total, free } =
             self.storage.stores().space_for(self.storage.stores().replicas_for(policy), policy);
@@ -84,6 +86,7 @@ impl Contents<'_> {
                 || has_changed && self.namespace.tree().encloses(root, other);
             require(!is_in_the_way, Code::ReadOnly, "it would change the copy of a mirror")?;
         }
+
         for quota in self.namespace.quotas().keys().copied() {
             let stays_below =
                 self.namespace.tree().encloses(root, quota) && snapshot.tree.encloses(root, quota);
@@ -101,6 +104,7 @@ impl Contents<'_> {
                 )?;
             }
         }
+
         let policy = self.namespace.tree().policy_of(root);
         let free = self.storage.stores().space_for(self.storage.stores().replicas_for(&policy), &policy).free;
         let about =

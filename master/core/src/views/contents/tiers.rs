@@ -61,6 +61,7 @@ impl<'s> Contents<'s> {
         if self.namespace.cold_policies().is_empty() {
             return None;
         }
+
         let tree = self.tree_of_chunk(handle, chunk)?;
         let is_within = |label: &str| {
             self.storage
@@ -75,6 +76,7 @@ impl<'s> Contents<'s> {
             tree.data_time_ns(chunk.file)
                 .is_some_and(|ns| age_ns(ns) >= i128::from(policy.unchanged_ms) * 1_000_000)
         };
+
         let cold = match self.namespace.asked_of(tree, chunk.file) {
             Some(asked) => asked.cold().filter(|policy| is_cold(policy) || is_within(&policy.label)),
             // A deleted file has no directory. It must not return to the fast stores for its time in the

@@ -148,6 +148,7 @@ impl<'a> Walk<'a> {
         // Trees can be too deep for recursion.
         let mut stack = vec![(top, 0, self.entries(top))];
         let mut path = vec![];
+
         while let Some((parent, len, entries)) = stack.last_mut() {
             path.truncate(*len);
             let Some((id, name)) = entries.next() else {
@@ -155,6 +156,7 @@ impl<'a> Walk<'a> {
                 stack.pop();
                 continue;
             };
+
             if !path.is_empty() {
                 path.push(b'/');
             }
@@ -165,6 +167,7 @@ impl<'a> Walk<'a> {
                 parent.id
             );
             require(path.len() <= CHANGE_PATH_BYTES_MAX, Code::BadName, about)?;
+
             let has_same_name = parent.is_shared && self.other.child(parent.id, name) == Some(id);
             let next = Visit { id, is_shared: self.other.contains(id), has_same_name, is_done: false };
             visit(&path, next)?;

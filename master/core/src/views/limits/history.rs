@@ -46,11 +46,13 @@ impl Limits<'_> {
         if !self.access.keeps_history(by.client) {
             return Ok(());
         }
+
         let cannot = |what: &str, remedy: &str| {
             let why = format!("{} was added with --keep-history, so it cannot {what}; {remedy}", by.client);
             refuse(Code::NoRight, why)
         };
         let others = "use the credential file of an administrator";
+
         let moves = |from: Option<DeletionRisk>, to: &[u8]| match from.zip(self.deletion_risk(by, to)) {
             Some((from, to))
                 if to.has_no_trash && !from.has_no_trash
@@ -64,6 +66,7 @@ impl Limits<'_> {
             ),
             _ => Ok(()),
         };
+
         let at = |path: &[u8]| self.deletion_risk(by, path);
         let has_snapshots = |path: &[u8]| {
             let id = tree.resolve(path).ok();
@@ -77,6 +80,7 @@ impl Limits<'_> {
                 moves(at(from), to)
             }
         };
+
         match mutation {
             Mutation::Snapshot { .. } => cannot("take snapshots, which could displace older ones", others),
             Mutation::DeleteSnapshot { .. } => cannot("delete snapshots", others),

@@ -115,14 +115,17 @@ impl<'s> Objects<'s> {
         let mut key = prefix[..top.key_len].to_vec();
         let mut cursors = vec![top];
         let mut visits = 0;
+
         while let Some(cursor) = cursors.last_mut() {
             let Some(((name, id), kind)) = self.next_entry(cursor, &mut visits) else {
                 cursors.pop();
                 continue;
             };
+
             key.truncate(cursor.key_len);
             key.extend_from_slice(name);
             key.extend((kind == EntryKind::Directory).then_some(b'/'));
+
             let enters = kind == EntryKind::Directory && !delimited;
             let is_delegated = enters && self.sharing.delegated_to(id).is_some();
             let is_new = key > *after;
@@ -136,6 +139,7 @@ impl<'s> Objects<'s> {
             if is_delegated {
                 return Listing::Delegated(id);
             }
+
             if is_item {
                 items.push(self.listing_item(&key, id, kind == EntryKind::Directory && *delimited));
             }

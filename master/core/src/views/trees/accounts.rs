@@ -53,12 +53,14 @@ impl Trees<'_> {
                 .sum()
         };
         let uploads = SubtreeBytes::new(self.namespace, buckets.map(|bucket| (bucket, parts(bucket))));
+
         // Hide snapshot usage from limited clients: it also depends on files that have left their directory.
         let kept = self.history.snapshots().values().filter(|_| by.is_none());
         let snapshots = SubtreeBytes::new(
             self.namespace,
             kept.map(|snapshot| (snapshot.head.root, snapshot.head.kept_bytes.into())),
         );
+
         let accounts = |directory: FileId, nameless: UnnamedBytes| {
             let short = |bytes: u128| u64::try_from(bytes).unwrap_or(u64::MAX);
             Accounts {
@@ -74,6 +76,7 @@ impl Trees<'_> {
                 snapshots: short(snapshots.of(directory)),
             }
         };
+
         let of_quota = |QuotaItem { directory, path, usage }| {
             let sums = self.namespace.ledger().sums(directory);
             let nameless = UnnamedBytes {
@@ -83,6 +86,7 @@ impl Trees<'_> {
             };
             QuotaAccounts { directory, path, quota: usage.quota, accounts: accounts(directory, nameless) }
         };
+
         let quotas = self.quotas_for(by, after, limit.clamp(1, LIST_PAGE_MAX) as usize);
         let shows_cluster = after == NO_PARENT && by.is_none_or(|by| by.root == ROOT);
         AccountsPage {
@@ -102,6 +106,7 @@ impl Trees<'_> {
             deleted: trashed.map(|id| self.namespace.quota_cost(self.step, id).bytes).sum(),
             ..UnnamedBytes::default()
         };
+
         for (id, (at_ns, why)) in
             self.namespace.unnamed().iter().filter(|(id, _)| tree.inodes().contains_key(id))
         {

@@ -64,6 +64,7 @@ impl Trees<'_> {
             .get(&directory)
             .map(|plan| plan.state.clone())
             .unwrap_or_default();
+
         require(old.version == wanted.version, Code::ConditionFailed, "the state of the mirrors")?;
         self.refuse_nested_copies(directory, &old, wanted)?;
         let fits = wanted.mirrors.len() <= MIRRORS_MAX
@@ -72,6 +73,7 @@ impl Trees<'_> {
         for number in wanted.held().filter(|number| old.held().all(|held| held != *number)) {
             self.history.require_snapshot_of(directory, number)?;
         }
+
         let mut state = MirrorState { version: old.version + 1, ..wanted.clone() };
         for mirror in &mut state.mirrors {
             let same = old.mirrors.iter().find(|old| (old.peer, old.latest) == (mirror.peer, mirror.latest));
@@ -140,6 +142,7 @@ impl Trees<'_> {
             let holds = self.history.retention().holds(directory, number, now);
             SnapshotDetails { number, name: snapshot.head.name.clone(), identity, taken_ns, holds }
         });
+
         let DirectoryPlan { schedule, mut state, .. } =
             self.history.retention().plans().get(&directory).cloned().unwrap_or_default();
         if let Some(transfer) = state.transfer.as_mut().filter(|_| by.is_some()) {
@@ -219,6 +222,7 @@ impl Trees<'_> {
         if !self.step.has(Feature::GuardedTransfers) || receiving.contains(&source) {
             return Ok(());
         }
+
         // The first stream into an empty directory only adds files, and a copy has a transfer most of the
         // time.
         let was_whole = |at| self.history.snapshots().values().any(|snapshot| snapshot.head.root == at);
@@ -230,6 +234,7 @@ impl Trees<'_> {
             };
             transfer.goal.is_none() || !mirrors.is_copy() && was_whole(at)
         };
+
         let overlaps = |at| tree.encloses(source, at) || tree.encloses(at, source);
         let Some(found) = receiving.iter().find(|at| overlaps(**at) && rolls_back(**at)) else {
             return Ok(());

@@ -193,6 +193,7 @@ impl Ledger {
                 self.sums.insert(quota, sums);
             }
         };
+
         for quota in quotas.iter().copied() {
             match booking.account {
                 Account::ActivePut => {
@@ -206,6 +207,7 @@ impl Ledger {
             change(quota, |sums| &mut sums.open_files, booking.open_files.totals());
             change(quota, |sums| &mut sums.deleted_attributes, Totals::of_bytes(booking.attribute_bytes));
         }
+
         if let Account::TrashOfQuota(quota) = booking.account {
             change(quota, |sums| &mut sums.own_trash, booking.other_files.totals());
         }

@@ -26,10 +26,12 @@ impl Namespace {
             }
             return Ok(());
         }
+
         let has_settings = self.tree.policies().contains_key(&directory)
             || self.erasure_policies.contains_key(&directory)
             || self.cold_policies.contains_key(&directory);
         require(!has_settings && self.tree.entries(directory).next().is_none(), Code::NotEmpty, directory)?;
+
         if let Some(mut policy) = history.snapshots()[&number].tree.policies().get(&old).cloned() {
             // No file could be restored under a label whose stores are gone.
             policy.label.take_if(|label| storage.stores().check_label(label).is_err());

@@ -161,6 +161,7 @@ impl Namespace {
         };
         let refuse = |about: String| Err(Refusal::new(Code::QuotaExceeded, about));
         let sums = self.ledger.sums(directory);
+
         // Bound the masters' memory: deleted files and their attributes stay there for some seconds, however
         // many they are.
         let deleted = sums.deleted_attributes.bytes;
@@ -169,6 +170,7 @@ impl Namespace {
                 "its deleted files have {deleted} bytes of extended attributes; try again in a minute"
             ));
         }
+
         let ignored = if matches!(demand.kind, DemandKind::NewName { .. }) {
             sums.active_puts
         } else {
@@ -178,6 +180,7 @@ impl Namespace {
         let mut after = before + demand.added - demand.freed;
         let mut entries = quota.entries.filter(|max| after.entries > before.entries.max(*max));
         let mut bytes = quota.bytes.filter(|max| after.bytes > before.bytes.max((*max).into()));
+
         if entries.or(bytes).is_some() && step.has(Feature::Ledger) {
             let without_puts = before - sums.active_puts;
             before = before - self.quota_credit(directory, demand, Totals::NOTHING);
@@ -189,6 +192,7 @@ impl Namespace {
             entries = entries.filter(|max| after.entries > *max);
             bytes = bytes.filter(|max| after.bytes > tolerated.max((*max).into()));
         }
+
         let listed = self.tree.totals_of(directory);
         let hint =
             |has_more: bool| if has_more { ", more than its files (see `cairn df --accounts`)" } else { "" };

@@ -96,6 +96,7 @@ impl Namespace {
     pub(crate) fn quota_credit(&self, quota: FileId, demand: &QuotaDemand, added: Totals) -> Totals {
         let mut rivals: BTreeMap<Destination, CompetingWrites> = BTreeMap::new();
         let mut entries = 0;
+
         // Search the quota's own directory first, since it usually is the bucket.
         let [mut for_buckets, mut for_uploads, mut for_puts] = [SEARCHED_NAMES_MAX; 3].map(SearchBudget);
         let others = self
@@ -111,6 +112,7 @@ impl Namespace {
                 .map(move |(n, upload)| (bucket, n == 0, upload))
         });
         let uploads = uploads.take_while(|(bucket, _, (_, key))| for_uploads.spend(&self.tree, *bucket, key));
+
         for (bucket, is_first, (upload, key)) in uploads {
             let is_goal = matches!(demand.kind, DemandKind::NewName { directory, .. } if directory == upload);
             let parts = self.tree.totals_of(upload) + if is_goal { added } else { Totals::NOTHING };
@@ -120,6 +122,7 @@ impl Namespace {
             rivals.entry(Destination::of_key(&self.tree, bucket, key)).or_default().upload_bytes +=
                 parts.bytes;
         }
+
         if !matches!(demand.kind, DemandKind::NewName { .. }) {
             for (file, put) in self.ledger.puts_of(quota) {
                 if !for_puts.spend(&self.tree, put.destination.directory, &put.destination.relative_path) {
@@ -136,6 +139,7 @@ impl Namespace {
             rivals.put_bytes += added.bytes;
             rivals.largest_put = rivals.largest_put.max(bytes + added.bytes);
         }
+
         // A file with several names gives its credit once.
         let mut replaced = BTreeSet::new();
         let credits = rivals.iter().map(|(destination, rivals)| {

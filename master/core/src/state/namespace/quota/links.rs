@@ -53,6 +53,7 @@ impl Namespace {
         if !has_homes && !self.has_link_quotas(step) {
             return Ok(());
         }
+
         let renamed = self.tree.changed_inodes().iter().filter(|(_, is_name)| *is_name).map(|(id, _)| *id);
         let renamed: BTreeSet<FileId> = renamed.filter(|id| self.tree.inodes().contains_key(id)).collect();
         let has_crossed = |id: &FileId| {
@@ -63,9 +64,11 @@ impl Namespace {
         };
         let mut files = self.linked_files_in(renamed.iter().copied().filter(has_crossed).collect());
         files.extend(renamed.into_iter().filter(|id| self.tree.link_count(*id) > 1));
+
         if has_homes {
             files.iter().for_each(|file| self.tree.move_usage_home(*file));
         }
+
         if !self.has_link_quotas(step) {
             return Ok(());
         }
@@ -114,6 +117,7 @@ impl Namespace {
             self.tree.walk(route.from, route.names.split_last()?.1, &used.path).ok()
         });
         let mut affected: BTreeSet<FileId> = directories.flat_map(|at| self.live_quotas_above(at)).collect();
+
         for file in files.iter().copied() {
             let old = before.quotas_of_names(file);
             let new = self.quotas_of_names(file);
@@ -128,6 +132,7 @@ impl Namespace {
             }
             affected.extend(new.difference(&old));
         }
+
         affected.into_iter().try_for_each(|directory| {
             let old = before.quota_usage(step, directory);
             let new = self.quota_usage(step, directory);

@@ -132,6 +132,7 @@ impl ChunkIndex {
         let run = Arc::make_mut(self.runs.entry(key).or_default());
         let offset = (handle.0 - key.base) as u32;
         let at = run.partition_point(|other| *other < offset);
+
         if run.len() < RUN_HANDLES_MAX {
             run.insert(at, offset);
             return;
@@ -141,6 +142,7 @@ impl ChunkIndex {
             self.runs.insert(RunKey { set: of, base: handle.0 }, Arc::new(vec![0]));
             return;
         }
+
         let upper = run.split_off(RUN_HANDLES_MAX / 2);
         run.shrink_to_fit();
         let begin = upper[0];

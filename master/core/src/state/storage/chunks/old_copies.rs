@@ -44,6 +44,7 @@ impl Storage {
         let holders = self.chunks.holders(chunk);
         let is_up = |id| self.stores.is_up(id);
         let judges_each = step.has(Feature::NeedlessCopies);
+
         match holders {
             ChunkStores::Strips { stores, .. } => {
                 let successor = copy.position().and_then(|position| stores.get(position).copied());

@@ -112,6 +112,7 @@ impl Chunks {
         if !tables.is_consistent(&index) {
             return None;
         }
+
         let strip_set_ids = tables.strip_sets.iter().map(|(id, stores)| (stores.clone(), *id)).collect();
         let mut coded = CodedTotals::default();
         for (handle, coding) in tables.codings.iter() {
@@ -122,6 +123,7 @@ impl Chunks {
                 u64::wrapping_add,
             );
         }
+
         let mut chunks = Chunks {
             tables,
             index,

@@ -183,6 +183,7 @@ impl Storage {
         if chunk.epoch != epoch {
             return self.config_for_store(handle);
         }
+
         let mut chunk = chunk.clone();
         let mut members = self.chunks.holders(&chunk).replicas().to_vec();
         let ended = self.repairs.end(handle, attempt);
@@ -191,6 +192,7 @@ impl Storage {
         // A replaced primary must stay for now: only it gets this reply, and must announce the epoch to the
         // new replica. It is removed later as a surplus.
         let replaced = marked.filter(|id| *id != chunk.primary);
+
         let mut good = ended.is_some_and(|r| r.target == replica)
             && self.stores.is_up(replica)
             && !members.contains(&replica)
@@ -203,12 +205,14 @@ impl Storage {
             self.repairs.end_move(handle);
         }
         require(good, Code::RepairVoid, handle)?;
+
         chunk.epoch = epoch.next();
         if let Some(id) = replaced.filter(|_| !Mutant::ReplacedStillServes.on()) {
             self.removals.order_removal(&self.stores, id, handle, chunk.epoch);
         }
         chunk.replica_set = self.chunks.intern_set(members);
         self.chunks.put(handle, chunk);
+
         self.abandon_job(handle);
         self.removals.forget_old_copy(handle, replica);
         self.discard_copies_of_earlier_epochs(step, handle, replaced);

@@ -54,12 +54,14 @@ impl Storage {
         if !changes.reach_back_to(cursor.version, present) {
             cursor = TableCursor { version: present, next_page: Some(StoreId(0)) };
         }
+
         let mut changed = BTreeSet::new();
         // Half of the update is left for the page, so that constant changes cannot hold it up.
         for (version, store) in changes.by_version.range(cursor.version + 1..).take(UPDATE_STORES_MAX / 2) {
             changed.insert(*store);
             cursor.version = *version;
         }
+
         let mut stores = vec![];
         let mut forgotten = vec![];
         for id in &changed {
@@ -68,6 +70,7 @@ impl Storage {
                 None => forgotten.push(*id),
             }
         }
+
         let page = cursor.next_page;
         if let Some(first) = page {
             let mut rest = self.stores.range(first..);
