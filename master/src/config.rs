@@ -100,6 +100,7 @@ impl Config {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             Err(error) => return Err(format!("read {}: {error}", path.display())),
         };
+
         let named = |why: &str| format!("{}: {why}", path.display());
         let file = CredentialFile::parse(&text).map_err(|why| named(&why))?;
         if file.certificate.is_none() {
@@ -109,6 +110,7 @@ impl Config {
         let Some(Principal::Master(id)) = credential.and_then(|credential| credential.principal()) else {
             return Err(named("it is no master's"));
         };
+
         self.id = id;
         self.cluster = file.cluster;
         if self.dir.join(FOUNDING_FILE).exists() {
@@ -161,6 +163,7 @@ impl Config {
         } else if u64::from_str_radix(&self.cluster, 16).is_err() || self.cluster.len() != 16 {
             return Some("cluster: 16 hexadecimal digits".into());
         }
+
         if self.listen.parse::<SocketAddr>().is_ok_and(|addr| addr.ip().is_unspecified()) {
             return Some(format!(
                 "listen: others cannot reach this machine at {}. Set `listen` to an address that other machines can reach, such as 10.0.0.1:7000",
@@ -173,6 +176,7 @@ impl Config {
         if self.http.as_ref() == Some(&self.listen) {
             return Some("http: needs another port than `listen`".into());
         }
+
         if !self.initial.is_empty() && !self.initial.iter().any(|m| m.id == self.id && m.addr == self.listen)
         {
             return Some("initial: this master (id and listen) must be among the masters".into());
@@ -189,6 +193,7 @@ impl Config {
                 return Some(format!("initial: masters {first} and {second} have the same address, {addr}"));
             }
         }
+
         if !(1..=100).contains(&self.time_scale) {
             return Some("time_scale: 1-100".into());
         }

@@ -78,6 +78,7 @@ async fn ensure_id_is_unused(config: &Config) -> anyhow::Result<()> {
     let others = config.initial.iter().filter(|member| member.id != config.id);
     let asked = others.map(|member| peers.identify(&member.addr, IDENTIFY_TIMEOUT));
     let answers = futures::future::join_all(asked).await;
+
     if answers.iter().any(|answer| answer.as_ref().is_err_and(needs_credential)) {
         bail!(
             "the other masters of this cluster have certificates, and this one has none. Add it with --join TOKEN and an id that no master \

@@ -45,6 +45,7 @@ fn check_ready(master: &Master) -> Result<(), String> {
     if master.log.disk_watchdog().stalled_for() >= Duration::from_millis(DISK_HUNG_MS) {
         return Err("the disk of the Raft log completes no writes".into());
     }
+
     // A follower still names the last leader when that is gone.
     let silent_max = LEADER_SILENT_MAX * master.time_scale as u32;
     let follows =
@@ -56,6 +57,7 @@ fn check_ready(master: &Master) -> Result<(), String> {
     if !has_leader {
         return Err("no master leads a majority".into());
     }
+
     let metrics = master.leader.raft.metrics().borrow_watched().clone();
     let committed = metrics.cluster_committed.map_or(0, |id| id.index);
     let applied = metrics.last_applied.map_or(0, |id| id.index);
@@ -72,6 +74,7 @@ fn export_metrics(master: &Master, page: &mut Page) {
     let leads = master.leader.leads_majority();
     page.add(&MASTER_LEADER, &[], u8::from(leads));
     page.add(&MASTER_TERM, &[], metrics.current_term);
+
     let indices = [
         ("last", metrics.last_log_index),
         ("applied", metrics.last_applied.map(|id| id.index)),
@@ -81,25 +84,30 @@ fn export_metrics(master: &Master, page: &mut Page) {
         page.add(&MASTER_INDEX, &[at], index.unwrap_or(0));
     }
     page.add(&MASTER_LOG, &[], master.log.bytes_after(0));
+
     if let Some(members) = master.leader.members() {
         for (id, member) in members.all.iter().filter(|(id, _)| **id != members.leader) {
             page.add(&MASTER_LAG, &[&id.to_string()], member.lag_entries);
         }
     }
+
     let written = master.images.written_at().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     page.add(&MASTER_SNAPSHOT, &[], written.map_or(0, |at| at.as_secs()));
     page.add(&MASTER_SNAPSHOTS_DAMAGED, &[], master.images.damaged_count());
     page.add(&PLAIN_CONNECTIONS, &[], master.callers.plain_count());
+
     let disk = master.log.disk_watchdog();
     page.add_histogram(&MASTER_COMMIT, &[], &master.leader.commit_times.get());
     page.add_histogram(&MASTER_DISK, &[], &disk.write_times.get());
     page.add_histogram(&MASTER_BATCH, &[], &disk.entries_per_write.get());
+
     for (caller, op, n) in master.counters.request_counts() {
         page.add(&MASTER_REQUESTS, &[caller, op], n);
     }
     for (code, n) in master.counters.refusal_counts() {
         page.add(&MASTER_REFUSALS, &[code.name()], n);
     }
+
     if leads {
         let state = master.leader.state().clone();
         export_cluster(page, &state, &master.leader.live_stores(&state), master.leader.log_time_ns());

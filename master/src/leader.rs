@@ -162,6 +162,7 @@ impl Leader {
             liveness_timeout: Duration::from_millis(MASTER_LIVE_MS * time_scale),
             handover_offer: watch::Sender::default(),
         });
+
         common_net::task::spawn(leader.clone().run_read_index_rounds());
         common_net::task::spawn(leader.clone().run_batches(Batcher::new(queue)?));
         Ok(leader)
@@ -230,10 +231,12 @@ impl Leader {
         let leader = metrics.id;
         let last = metrics.last_log_index.unwrap_or(0);
         let now = SinceBoot::now();
+
         let matched = |id: &u64| metrics.replication.as_ref()?.get(id)?.map(|log_id| log_id.index);
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let progress = self.group.progress.lock();
+
         let member = |(id, node): (&u64, &RaftNode)| {
             let is_leader = *id == leader;
             let member = Member {
@@ -326,6 +329,7 @@ impl Leader {
                 self.read_requested.notified().await;
                 continue;
             }
+
             let round = async {
                 let round = self.raft.ensure_linearizable(ReadPolicy::ReadIndex);
                 match tokio::time::timeout(QUORUM_TIMEOUT, round).await {
@@ -336,6 +340,7 @@ impl Leader {
                     Ok(Err(_)) | Err(_) => Err(UNAVAILABLE),
                 }
             };
+
             let outcome = self.while_leading(round).await;
             for waiter in waiting_reads {
                 // The request may have been abandoned.
@@ -406,6 +411,7 @@ impl Leader {
             // The answers are dropped, and `propose` reports the failure.
             return;
         }
+
         let term = self.leading_term();
         let mut entries = vec![];
         let mut answers = vec![];
@@ -415,6 +421,7 @@ impl Leader {
                 let _ = proposal.answer.send(Err(NOT_LEADER));
                 continue;
             }
+
             let stamp_ns = self.log_time_ns();
             let wall_ns = self.wall_ns();
             let salt = rand::random();
@@ -429,11 +436,13 @@ impl Leader {
         if entries.is_empty() {
             return;
         }
+
         {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             self.followers.set_voters(metrics.id, metrics.membership_config.membership().get_joint_config());
         }
+
         let written = async {
             let written = self.raft.client_write_many(entries).await;
             let mut written = written.map_err(|_| UNAVAILABLE)?;

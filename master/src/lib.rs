@@ -66,6 +66,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
             config.dir.display()
         );
     }
+
     // Start HTTP first: it must respond while the state is loaded, which can take long.
     let monitored = Arc::new(OnceLock::new());
     if let Some(addr) = &config.http {
@@ -73,8 +74,10 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         let dashboard = http::dashboard::Dashboard::new(addr, config.http_token_file.clone());
         common_net::http::start(addr, http::routes(monitored.clone(), dashboard))?;
     }
+
     let credentials = directory::credential::load(&config)?;
     let founding = certificates::founding::read(&config.dir)?;
+
     let lock_path = config.dir.join("LOCK");
     let lock = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&lock_path)?;
     let began = Instant::now();
@@ -84,6 +87,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         }
         tokio::time::sleep(LOCK_RETRY_DELAY).await;
     }
+
     let listener = loop {
         match tokio::net::TcpListener::bind(&config.listen).await {
             Err(error) if error.kind() == ErrorKind::AddrInUse && began.elapsed() < LOCK_TIMEOUT => {
@@ -93,6 +97,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         }
     };
     let listener = listener.map_err(|error| listen_error(&config.listen, &error))?;
+
     let directory = Arc::new(directory::DirectoryUuid::open(&config.dir)?);
     let disk_space = DiskSpace::open(&config.dir.join("snapshot")).context("take room for an image")?;
     // Load the snapshot and the log in parallel: each takes seconds with millions of files.
@@ -105,16 +110,19 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     log.ensure_continues(state_machine.applied())?;
     log.report_entries_after(state_machine.applied());
     disk_space.balance();
+
     let version_limits = directory::version_limits::load(&config.dir)?;
     let is_new = log.is_new();
     let last_majority = directory::last_majority::load(&config.dir, raft::last_term(log.clone()).await?);
     let group = leader::group_watch::GroupWatch::new(last_majority, config.time_scale);
+
     let state = state_machine.shared();
     let images = state_machine.images();
     let last_entry = state_machine.last_entry();
     if credentials.get().is_none() && state.read().access().has_authority() {
         bail!(directory::credential::missing_message(&config));
     }
+
     let cluster = config.cluster_id();
     let acknowledged = Arc::new(FollowerAcks::default());
     let watchdog = log.disk_watchdog();
@@ -126,6 +134,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         Network { peers: peers.clone(), acknowledged: acknowledged.clone(), followers: followers.clone() };
     let raft =
         openraft::Raft::new(config.id, raft::config(config.time_scale), network, log, state_machine).await?;
+
     let leader = leader::Leader::start(
         raft.clone(),
         state.clone(),
@@ -134,6 +143,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         group,
         config.time_scale,
     )?;
+
     let rules_max = config.rules.map_or(RULES, |rules| rules.min(RULES));
     let master = Arc::new(Master {
         leader: leader.clone(),
@@ -160,6 +170,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         last_health: Default::default(),
         event_log: Default::default(),
     });
+
     let rollout = Arc::new(certificates::enable::TlsRollout::new(config.dir.clone()));
     let delegations = Arc::new(DelegationRecaller::new(leader.clone()));
     let rpc = Arc::new(rpc::Rpc::new(master.clone(), rollout.clone(), last_entry, delegations.clone()));
@@ -167,10 +178,12 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let _ = monitored.set(master.clone());
     let handler = Arc::new(rpc::RequestHandler(rpc));
     common_net::task::spawn(common_net::serve_as(listener, cluster, credentials, handler));
+
     // A master that has run without a certificate gets its certificate from `certificates/enable.rs`.
     if let Some(entry) = founding.filter(|_| !master.credentials.accept_plain()) {
         common_net::task::spawn(certificates::founding::run(master.clone(), entry));
     }
+
     common_net::task::spawn(directory.retry_until_saved());
     common_net::task::spawn(tasks::handover::watch_disk_stalls(leader.clone(), watchdog, config.time_scale));
     common_net::task::spawn(raft::compaction::run(
@@ -182,6 +195,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     ));
     common_net::task::spawn(tasks::handover::watch_resources(leader.clone(), disk_space));
     common_net::task::spawn(segments.clone().keep_end_recorded());
+
     tokio::spawn(tasks::version_upgrade::run(master.clone(), config.rules, version_limits));
     common_net::task::spawn(tasks::membership::watch(master.clone()));
     common_net::task::spawn(certificates::rotation::follow(master.clone()));
@@ -189,6 +203,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     if config.initial.is_empty() && master.credentials.get().is_some() {
         common_net::task::spawn(tasks::join_group::join_group(master.clone()));
     }
+
     common_net::task::spawn(tasks::run(master.clone()));
     common_net::task::spawn(tasks::outages::run(master.clone()));
     common_net::task::spawn(tasks::reclaim::run(master.clone()));
@@ -196,6 +211,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     common_net::task::spawn(tasks::schedules::run(master.clone(), delegations.clone()));
     common_net::task::spawn(tasks::lifecycle::run(master.clone(), delegations.clone()));
     common_net::task::spawn(delegations.watch());
+
     // The master with the lowest id founds a new cluster. The others wait until they hear from it.
     let founds = config.initial.iter().map(|m| m.id).min() == Some(config.id);
     // A master that was killed before its first vote has an entry already.
@@ -205,6 +221,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         raft.initialize(members).await.context("found the cluster")?;
     }
     tracing::info!(id = config.id, listen = %config.listen, "master started");
+
     wait_for_shutdown(&raft).await?;
     tasks::handover::step_down(&leader).await;
     raft.shutdown().await.context("stop Raft")?;

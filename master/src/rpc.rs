@@ -147,6 +147,7 @@ impl Handler for RequestHandler {
         let received = Instant::now();
         let caller = connected.peer.identity;
         connected.on_request(received);
+
         match frame.header.kind {
             Kind::Raft if !rpc.authorizer.may_replicate(&caller, connected.peer.authority) => {
                 refused(Code::NoRight)

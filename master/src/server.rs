@@ -99,10 +99,12 @@ impl Master {
         let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
         let masters = metrics.membership_config.membership().nodes();
         let masters = masters.map(|(id, node)| (*id, node.addr.clone(), voters.contains(id))).collect();
+
         let state = self.leader.state();
         let (files, chunks, degraded) = state.inode_and_chunk_counts();
         let stores = || state.storage().all_stores().filter(|(id, _)| !state.storage().is_declared_lost(*id));
         let up = stores().filter(|(_, s)| s.session().is_some()).count() as u64;
+
         Status {
             id: self.id,
             leader: self.leader.current_leader(),

@@ -53,6 +53,7 @@ pub async fn run(master: Arc<Master>) {
     let mut conversions = Conversions::default();
     let mut lapsed = BTreeSet::new();
     let mut are_holders_ending = false;
+
     loop {
         tokio::time::sleep(TICK).await;
         let Some(term) = leader.begin_term_if_new() else {
@@ -65,15 +66,18 @@ pub async fn run(master: Arc<Master>) {
             }
             continue;
         };
+
         if leader.leads_majority() {
             let now_ns = leader.log_time_ns();
             leader.decide(|leadership, _, _| leadership.expiry.on_quorum(now_ns));
         }
         end_expired_leases(leader, term, &mut lapsed).await;
+
         let news = leader.decide(|leadership, state, now| leadership.take_store_observations(now, state));
         repairs.on_store_observations(&news);
         repair::run_round(&mut repairs, leader, term).await;
         conversion::run_round(&mut conversions, news, leader, term).await;
+
         reported.extend(master.usage.take());
         let every = if crowded { CROWDED_USAGE_INTERVAL } else { USAGE_INTERVAL };
         if used.elapsed() > every || has_filled_up(leader, &reported) {
@@ -81,6 +85,7 @@ pub async fn run(master: Arc<Master>) {
             propose_usage(leader, std::mem::take(&mut reported)).await;
             crowded = leader.state().storage().stores().excess_bytes() > 0;
         }
+
         let is_due = expired.elapsed() > EXPIRE_EVERY;
         // Once a holder is being ended, continue at every tick: programs may be waiting for its locks.
         if is_due || are_holders_ending {
@@ -216,6 +221,7 @@ async fn expire(leader: &Leader) {
     let is_space_needed = leads_long && wanted.is_some_and(|at| at.elapsed() < SPACE_REQUEST_TTL);
     let now_ns = expiry_ns(leader);
     let claimed_ns = orphans_known_ns(leader);
+
     loop {
         let before = {
             let state = leader.state();

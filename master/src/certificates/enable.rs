@@ -450,6 +450,7 @@ async fn on_close(
     let _turn = rollout.join_lock.lock().await;
     let is_founded = master.leader.state().access().has_authority();
     ensure!(!is_founded, "the cluster has an authority");
+
     let other = master.leader.current_leader().filter(|leader| *leader != master.id);
     let leader = other.context("no other master leads")?;
     match caller {
@@ -466,12 +467,14 @@ async fn on_close(
     if rollout.has_certificate_of(authority) {
         return Ok(());
     }
+
     // The command was run on two hosts. The authority with the lower public key wins on all masters.
     if let Some(AccessCommand::Found { authority: own, .. }) = founding::read(&rollout.dir)?
         && own.public != *authority
     {
         ensure!(own.public > *authority, "the same command was given on this host");
     }
+
     let group = members(&master.leader.raft);
     let addr = group.get(&leader).context("the leader is no member")?.addr.clone();
     if rollout
@@ -480,6 +483,7 @@ async fn on_close(
     {
         rollout.remove_file(JOIN_FILE)?;
     }
+
     // The leader requires no token secret: it signs only for the members of its group.
     let token = Token::new(addr, master.cluster, *authority);
     let path = rollout.dir.join(JOIN_FILE);
@@ -487,6 +491,7 @@ async fn on_close(
         joined = join(&token, Role::Master { id: Some(master.id) }, &path) => joined?,
         () = wait_for_other_leader(master, leader) => bail!("another master leads now"),
     };
+
     let file = rollout.read_credential(JOIN_FILE).context("the certificate was not saved")?;
     install_certificate(master, &file).await?;
     rollout.remove_file(FOUNDING_FILE)?;

@@ -77,6 +77,7 @@ pub(crate) async fn run(master: Arc<Master>, entry: AccessCommand) {
         if is_founded {
             break;
         }
+
         if let Some(term) = master.leader.leading_term() {
             // All masters of a cluster with certificates support this version: earlier builds have no TLS.
             let rules_known = has_certificates
@@ -94,6 +95,7 @@ pub(crate) async fn run(master: Arc<Master>, entry: AccessCommand) {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     // The file contains the authority's private key, which is in the masters' log now.
     while let Err(error) = remove_if_exists(&master.dir.join(FOUNDING_FILE)) {
         tracing::warn!(%error, "cannot delete the file `founding`: trying again");

@@ -135,6 +135,7 @@ async fn replace_key(master: &Master) -> anyhow::Result<()> {
     if !needs_one {
         return Ok(());
     }
+
     let key = match pending_key(&master.dir)? {
         Some((_, key)) if Some(key) != own.key() => key,
         _ => {
@@ -149,6 +150,7 @@ async fn replace_key(master: &Master) -> anyhow::Result<()> {
             key
         }
     };
+
     if let Some(term) = master.leader.leading_term() {
         let command = AccessCommand::ReplaceKey { master: master.id, key };
         return match master.leader.propose(Command::Access(command), Some(term)).await {
@@ -157,6 +159,7 @@ async fn replace_key(master: &Master) -> anyhow::Result<()> {
             _ => Ok(()),
         };
     }
+
     let Some(leader) = master.leader.current_leader() else { return Ok(()) };
     let (conn, _) = master.peers.dial(leader, REPLY_TIMEOUT).await?;
     enable::call_peer(&conn, &MasterRequest::Access(AccessRequest::ReplaceKey { key }), REPLY_TIMEOUT).await
@@ -194,6 +197,7 @@ async fn renew_credential(master: &Master, ended: &mut RetiredAuthorities) -> an
             shown.is_some_and(|shown| access.check_member(&shown, 0).is_ok()),
         )
     };
+
     // After a restore from a backup, the private key of the earlier authority is lost until the rotation
     // ends.
     let is_signed = authority.private.0.is_empty()
@@ -202,6 +206,7 @@ async fn renew_credential(master: &Master, ended: &mut RetiredAuthorities) -> an
     if is_signed && own.authorities() == accepted {
         return Ok(());
     }
+
     let text = std::fs::read_to_string(master.dir.join(CREDENTIAL_FILE))?;
     let mut file = CredentialFile::parse(&text).map_err(anyhow::Error::msg)?;
     if !is_signed {
@@ -217,6 +222,7 @@ async fn renew_credential(master: &Master, ended: &mut RetiredAuthorities) -> an
         let authority = Authority::from_secret(&authority.private).map_err(anyhow::Error::msg)?;
         file = file.renewed(vec![], Some(&authority.sign(master.cluster, who, &key)));
     }
+
     replace_credential(master, &file.renewed(key_strings(&accepted), None)).await?;
     match pending_key(&master.dir)? {
         Some((_, new)) if !is_signed && new == key => {

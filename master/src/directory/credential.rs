@@ -84,6 +84,7 @@ pub(crate) fn load(config: &Config) -> anyhow::Result<Credentials> {
         }
         return Ok(Credentials::default());
     };
+
     let credential = parse(&text).with_context(|| path.display().to_string())?;
     let cluster = credential.cluster();
     let owner = credential.principal();
@@ -95,6 +96,7 @@ pub(crate) fn load(config: &Config) -> anyhow::Result<Credentials> {
     if config.rules.is_some_and(|rules| !Rules(rules).has(Feature::Certificates)) {
         bail!("rules: a cluster with certificates needs {} or later", Feature::Certificates.version());
     }
+
     if !closed.try_exists().with_context(|| format!("read {}", closed.display()))? {
         write(&closed, "")?;
     }

@@ -82,6 +82,7 @@ pub fn recover(
     let is_empty = std::fs::read_dir(&config.dir)?.next().is_none();
     let dir = config.dir.display();
     ensure!(is_empty, "{dir} is not empty: a recovered master begins in a directory of its own");
+
     // The lock is held until the new directory is complete.
     let (mut old, _lock) = if from.is_file() {
         (read_backup(config, from)?, None)
@@ -89,10 +90,12 @@ pub fn recover(
         let lock = lock_old_directory(config, from)?;
         (read_old_directory(from)?, Some(lock))
     };
+
     let certificate = Certificate::new(config, &mut old.state, source)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let credential = certificate.as_ref().map(|own| Credential::of(&own.file).map_err(anyhow::Error::msg));
     let credentials = Credentials::from(credential.transpose()?.flatten());
+
     let joining = certificate.as_ref().and_then(|own| own.rejoin_authority.as_ref()).map(|authority| {
         let token = Token::new(config.listen.clone(), config.cluster_id(), authority.public());
         on_progress(RecoveryProgress::AwaitingJoins(&token));
@@ -104,12 +107,14 @@ pub fn recover(
             joined_keys: Mutex::default(),
         }
     });
+
     let lost = &accepted.stores;
     let survey = survey_stores(config, &old.state, credentials, joining, lost, &mut on_progress);
     let mut survey = runtime.block_on(survey)?;
     if accepted.recent_changes {
         survey.accept_outdated();
     }
+
     let wall =
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).context("the clock is before 1970")?;
     let (lost, unknown): (Vec<StoreId>, _) =
@@ -118,6 +123,7 @@ pub fn recover(
     let recovered = old.state.recover(survey, &lost, wall.as_nanos() as i64);
     let recovered = recovered.map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
     old.state.record_restore(&from.display().to_string(), wall.as_nanos() as i64);
+
     if let Some(certificate) = &certificate {
         certificate.save(config, &mut old.state)?;
     }
@@ -163,6 +169,7 @@ fn read_old_directory(from: &Path) -> anyhow::Result<OldGroupState> {
         Some((meta, state)) => (meta.last_log_id, state),
         None => (None, Metadata::new()),
     };
+
     for entry in entries {
         let next = last.map_or(0, |id| id.index + 1);
         if entry.log_id.index < next {
@@ -177,6 +184,7 @@ fn read_old_directory(from: &Path) -> anyhow::Result<OldGroupState> {
             state.apply(&logged.0);
         }
     }
+
     let last = last.context("the master had heard of nothing")?;
     let term = vote.map_or(0, |vote| vote.leader_id.term).max(last.leader_id.term);
     Ok(OldGroupState { state, last_log_id: last, term })
@@ -193,9 +201,11 @@ async fn survey_stores(
 ) -> anyhow::Result<StoreSurvey> {
     let listener = tokio::net::TcpListener::bind(&config.listen).await;
     let listener = listener.with_context(|| format!("bind {}; is the port in use?", config.listen))?;
+
     let is_awaited = |id: &StoreId| !lost.contains(id) && !state.storage().is_declared_lost(*id);
     let known: BTreeSet<StoreId> =
         state.storage().all_stores().map(|(id, _)| id).filter(is_awaited).collect();
+
     let state = state.clone();
     let lost = lost.to_vec();
     let listings = Mutex::default();
@@ -206,6 +216,7 @@ async fn survey_stores(
         credentials,
         server.clone(),
     ));
+
     let mut before = None;
     let mut refused = BTreeMap::new();
     loop {
@@ -216,6 +227,7 @@ async fn survey_stores(
                     on_progress(RecoveryProgress::StoreRefused(*store, refusal));
                 }
             }
+
             let has_reported = |id: &StoreId| listings.cursors.get(id) == Some(&None);
             let mut missing: Vec<StoreId> = known.iter().copied().filter(|id| !has_reported(id)).collect();
             if missing.is_empty() {
@@ -233,6 +245,7 @@ async fn survey_stores(
         if missing.is_empty() {
             break;
         }
+
         if before.as_ref() != Some(&missing) {
             on_progress(RecoveryProgress::AwaitingStores(&missing));
             before = Some(missing);
@@ -242,6 +255,7 @@ async fn survey_stores(
             _ = tokio::signal::ctrl_c() => bail!("stopped; nothing was changed"),
         }
     }
+
     serving.abort();
     let listings = std::mem::take(&mut *server.listings.lock().expect("never poisoned"));
     Ok(listings.survey)
@@ -360,11 +374,13 @@ impl SurveyServer {
         {
             return StoreReply::Refused { refusal: Code::BadArgument.into(), leader: None };
         }
+
         let after = strips
             .last()
             .map(|held| held.strip)
             .or(chunks.last().map(|held| held.config.handle))
             .filter(|_| !last);
+
         listings.survey.add_remembered_cluster(cluster, self.state.storage());
         strips.into_iter().for_each(|held| listings.survey.add_strip(id, held));
         removals.into_iter().for_each(|removal| listings.survey.add_strip_removal(id, removal));
@@ -410,6 +426,7 @@ impl Handler for SurveyServer {
             _ => None,
         };
         let server = by.map(|(server, _)| server);
+
         let reply = match frame.header.kind {
             Kind::StoreRequest if !self.is_chunkserver(caller) => Code::NoRight.into(),
             Kind::StoreRequest => match common::wire::decode(&frame.body) {

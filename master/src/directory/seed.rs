@@ -52,6 +52,7 @@ pub fn seed(
     let log_id = |index| LogId::new(LeaderId::new(1, config.id).to_committed(), index);
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let mut log = write_snapshot(config, state, log_id(1), 1).await?;
+
         let mut last = 1;
         while log.bytes_after(0) < log_bytes {
             let batch: Vec<_> = (last + 1..)
@@ -69,5 +70,6 @@ pub fn seed(
         }
         anyhow::Ok(())
     })?;
+
     super::claim(config)
 }

@@ -48,6 +48,7 @@ impl Dashboard {
             "/dashboard.svg" => Some(("image/svg+xml", include_str!("dashboard/dashboard.svg"))),
             _ => return None,
         };
+
         let mut response =
             match (guard::admit(request, self.listen_addr, self.token_file.as_deref()), file, master) {
                 (Err(refusal), ..) => refusal,
@@ -63,6 +64,7 @@ impl Dashboard {
                     Response::new(status, "text/html; charset=utf-8", page)
                 }
             };
+
         response.headers.push(("Content-Security-Policy", CONTENT_SECURITY_POLICY.into()));
         response.headers.push(("Referrer-Policy", "no-referrer".into()));
         Some(response)

@@ -74,6 +74,7 @@ impl<T> Batcher<T> {
             // Lets requests that have already arrived reach the queue.
             tokio::task::yield_now().await;
         }
+
         let until = Instant::now() + self.max_wait;
         loop {
             while !batch.is_full()
@@ -93,6 +94,7 @@ impl<T> Batcher<T> {
                 () = self.timer.sleep_until(until) => break,
             }
         }
+
         self.write_began = Instant::now();
         batch.commands
     }

@@ -119,6 +119,7 @@ impl Observations {
         let down: BTreeSet<StoreId> = down.map(|(id, _)| id).collect();
         let suspected =
             state.storage().all_stores().filter(|(_, store)| store.suspected).map(|(id, _)| id).collect();
+
         let mut observed = self.0.lock();
         observed.out_of_service.retain(|id| down.contains(id));
         observed.refusing.retain(|_, (_, last)| last.elapsed() < REFUSAL_TTL);
@@ -126,6 +127,7 @@ impl Observations {
         observed.on_suspected(suspected, Instant::now());
         update(&mut observed.silent_masters, silent_masters);
         observed.diverged_masters.retain(|id, _| masters.contains_key(id));
+
         let down = ages(&observed.down_stores);
         update_one(&mut observed.mixed_builds, HealthCheck::new(&state).has_mixed_versions(&down));
         update_one(&mut observed.low_space, HealthCheck::new(&state).is_space_low());
@@ -134,6 +136,7 @@ impl Observations {
         let codes =
             HealthCheck::new(&state).cost_of_next_failure(&view).into_iter().map(|problem| problem.code);
         update(&mut observed.failure_risks, codes.collect());
+
         observed.forget_corruption(&state);
         observed.conditions.expire(&state, wall_ns);
         // A new epoch means that a replica was replaced, unless it belongs to a new conversion job that is
@@ -257,9 +260,11 @@ impl Observations {
         let masters = leader.members().map(|members| members.all).unwrap_or_default();
         let (repairs, _) = leader.repairs.lock().clone();
         let unreachable_stores = leader.decide(|leadership, _, now| leadership.unreachable_stores(now));
+
         let mut observed = self.0.lock();
         // Otherwise a quick restart could count as an outage until the next `update`.
         observed.silent_masters.retain(|id, _| masters.get(id).is_none_or(|member| !member.live));
+
         let down = state.storage().all_stores().map(|(id, _)| id).filter(|id| !live.contains(id));
         let view = LeaderView {
             now_ns,
@@ -448,6 +453,7 @@ mod tests {
         let apply = |state: &mut Metadata, command| {
             state.apply(&LogCommand { log_time_ns: 1, wall_ns: 1, salt: 1, command });
         };
+
         let mut state = Metadata::new();
         for n in 1..=2 {
             let register = Register {
@@ -464,12 +470,14 @@ mod tests {
             };
             apply(&mut state, Command::Register(register));
         }
+
         let mut observed = Observed::default();
         for store in 1..=3 {
             observed.on_corruption(StoreId(store), ChunkHandle(1), Instant::now());
         }
         observed.forget_corruption(&state);
         assert!(observed.corrupt.keys().eq(&[StoreId(1), StoreId(2)]), "no store has the third id");
+
         let Some(session) = state.storage().store(StoreId(2)).and_then(|store| store.session()) else {
             panic!()
         };

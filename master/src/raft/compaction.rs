@@ -66,11 +66,13 @@ async fn compact_if_due(
         let index = |id: &Option<super::LogId>| id.map_or(0, |id| id.index);
         (metrics.id, index(&metrics.last_applied), index(&metrics.snapshot), index(&metrics.purged))
     };
+
     let most = log_bytes_between(size);
     let catch_up = ((size.new_pages + size.earlier_pages) / CATCH_UP_DIVISOR).min(CATCH_UP_BYTES_MAX);
     let budget = disk_space.budget();
     let has_paused = disk_space.has_paused();
     let frees_segment = log.purge_point(1).is_some_and(|last| last > image);
+
     let (is_due, stays) = match disk_space.pressure() {
         // Only a snapshot tells how large the state is, and frees the space of what was deleted.
         Pressure::Full => (frees_segment || has_paused && applied > image && budget.may_shrink(), 1),
@@ -84,6 +86,7 @@ async fn compact_if_due(
     if is_due {
         raft.trigger().snapshot().await?;
     }
+
     let upto = log.purge_point(stays).map_or(0, |last| last.min(image));
     if upto > purged {
         raft.trigger().purge_log(upto).await?;

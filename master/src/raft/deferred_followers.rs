@@ -186,11 +186,13 @@ mod tests {
         assert!(!followers.is_deferred(2, now), "no other follower is known");
         vote(&followers, &[1, 2, 3]);
         assert!(!followers.is_deferred(2, now) && followers.is_deferred(3, now));
+
         answers(&followers, 2, MS, now);
         answers(&followers, 3, MS * 3 / 4, now);
         assert!(followers.is_deferred(3, now), "it is not much faster");
         answers(&followers, 3, MS / 4, now);
         assert!(!followers.is_deferred(3, now) && followers.is_deferred(2, now), "it is much faster");
+
         vote(&followers, &[1, 2, 3, 4, 5]);
         let held = [2, 3, 4, 5].into_iter().filter(|id| followers.is_deferred(*id, now)).count();
         assert_eq!(held, 2);
@@ -207,11 +209,13 @@ mod tests {
         vote(&followers, &[1, 2, 3]);
         answers(&followers, 2, MS, began);
         answers(&followers, 3, 9 * MS, began);
+
         followers.on_sent(2, began);
         assert!(followers.is_deferred(3, began + MS));
         assert!(!followers.is_deferred(3, began + DEFERRED_FOR), "the other is late");
         followers.on_answered(2, DEFERRED_FOR, began + DEFERRED_FOR);
         assert!(followers.is_deferred(3, began + DEFERRED_FOR), "it has answered");
+
         followers.on_sent(2, began + DEFERRED_FOR);
         assert!(!followers.is_deferred(3, began + DEFERRED_FOR + 30 * MS));
         followers.on_answered(2, 60 * MS, began + DEFERRED_FOR + 60 * MS);
@@ -228,12 +232,14 @@ mod tests {
         assert_eq!(followers.fastest(now), Some((3, Duration::ZERO)));
         answers(&followers, 3, MS, now);
         assert!(!followers.is_deferred(3, now));
+
         followers.on_connected(2);
         assert!(followers.is_deferred(2, now), "the other one has replaced it");
         answers(&followers, 2, MS, now);
         followers.on_disconnected(3);
         assert!(!followers.is_deferred(2, now));
         assert_eq!(followers.fastest(now).map(|(id, _)| id), Some(2));
+
         followers.set_unfit(group(&[2]));
         assert_eq!(followers.fastest(now).map(|(id, _)| id), Some(3), "a fast answer is no progress");
     }

@@ -72,6 +72,7 @@ impl Images {
         for number in numbered_files::<u64>(&dir, INCOMING_PREFIX)? {
             std::fs::remove_file(dir.join(format!("{INCOMING_PREFIX}{number}")))?;
         }
+
         let images = Arc::new(Images {
             disk_space,
             current: Mutex::default(),
@@ -79,9 +80,11 @@ impl Images {
             next_incoming: AtomicU64::new(0),
             damaged_count: AtomicU64::new(0),
         });
+
         let loaded = load(&dir).map_err(|error| anyhow::anyhow!("image {}: {error}", path.display()))?;
         images.disk_space.on_image_loaded(loaded.as_ref().map_or(0, |(image, _)| image.size().total()));
         let Some((image, (meta, state))) = loaded else { return Ok((images, None)) };
+
         // A master that was killed may have renamed this image, but not have made that durable. The files of
         // the former image are needed until then.
         File::open(&dir)?.sync_all()?;
@@ -89,6 +92,7 @@ impl Images {
         for file in images.earlier_files()?.difference(&needed) {
             images.delete_earlier_file(*file);
         }
+
         images.set_current(&meta, image);
         *images.written_at.lock() = Some(std::fs::metadata(&path)?.modified()?);
         Ok((images, Some((meta, state))))

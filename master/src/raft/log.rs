@@ -117,6 +117,7 @@ impl LogStore {
         if let Err(error) = common_net::disk::overwrite_in_place(dir) {
             tracing::warn!(%error, path = %dir.display(), "metadata changes will be slow");
         }
+
         let (found, others) = segments_in(dir)?;
         let ReplayedLog { cache, next_batch, offset } = match replay_all(&found, KeepInMemory::LastSegments)?
         {
@@ -124,22 +125,26 @@ impl LogStore {
             // Entries before the last segments are not committed yet, so they have to be in memory as well.
             _ => replay_all(&found, KeepInMemory::AlsoUncommitted)?,
         };
+
         let open = |(sequence, path): &(u64, PathBuf)| {
             open_segment(path).map(|file| Segment { sequence: *sequence, file })
         };
         let segment = found.last().map(open).transpose()?;
         let newest = segment.as_ref().map_or(0, |segment| segment.sequence);
         let end_file = Arc::new(LogEndFile::open(dir, LogEnd { segment: newest, next_batch })?);
+
         // The end is recorded only when it is durable, and a master that was killed may not have flushed it.
         segment.iter().try_for_each(|segment| segment.file.sync_all())?;
         [dir, &dir.with_file_name(".")].iter().try_for_each(|dir| File::open(dir)?.sync_all())?;
         disk_space.adopt_spares(dir, others, found.first().map_or(0, |(sequence, _)| *sequence))?;
+
         let purged = cache.purged.map_or(0, |id| id.index);
         let committed = cache.committed;
         let end = cache.state().last_log_id.map_or(0, |id| id.index);
         let cache = Arc::new(Mutex::new(cache));
         let (queue, requests) = mpsc::sync_channel(QUEUE_CAPACITY);
         let watchdog = DiskWatchdog::watch(dir)?;
+
         let writer = Writer {
             dir: dir.into(),
             cache: cache.clone(),
@@ -157,6 +162,7 @@ impl LogStore {
         };
         writer.report_usage(0);
         end_file.record(writer.end());
+
         let writer = Arc::new(Mutex::new(writer));
         let queued = Arc::new(AtomicUsize::new(0));
         let log = LogStore {
@@ -170,6 +176,7 @@ impl LogStore {
             watchdog,
             end_file,
         };
+
         std::thread::Builder::new()
             .name("raft-log".into())
             .spawn(move || write_queued(requests, &queued, &writer))?;
@@ -230,6 +237,7 @@ impl LogStore {
                     Location::Segment { sequence, until } => (sequence, start, until),
                 }
             };
+
             let entries = match &self.loaded_segment {
                 Some(loaded) if loaded.sequence == sequence => loaded.entries.clone(),
                 _ => {
@@ -246,6 +254,7 @@ impl LogStore {
                     entries
                 }
             };
+
             let taken = take_entries(&entries, start, end.min(until), bytes_max);
             if !taken.is_empty() || start >= end {
                 return Ok(taken);
@@ -405,6 +414,7 @@ fn replay_all(found: &SegmentPaths, keep: KeepInMemory) -> anyhow::Result<Replay
                 path.display()
             );
         }
+
         all.cache.begin_segment(*sequence);
         let is_last = follow < SEGMENTS_IN_MEMORY;
         let what = if is_last || keep != KeepInMemory::LastSegments {
@@ -412,12 +422,14 @@ fn replay_all(found: &SegmentPaths, keep: KeepInMemory) -> anyhow::Result<Replay
         } else {
             ReplayMode::Indexes
         };
+
         if bytes.len() as u64 != SEGMENT_BYTES {
             anyhow::bail!(damage_message(path, &format!("it has {} of {SEGMENT_BYTES} bytes", bytes.len())));
         }
         let replayed = replay(&bytes, *sequence, all.next_batch, what, &mut all.cache);
         (all.next_batch, all.offset) = replayed.map_err(|why| anyhow::anyhow!(damage_message(path, &why)))?;
         all.cache.set_written_bytes(all.offset);
+
         if keep != KeepInMemory::All {
             all.cache.evict(usize::MAX);
         }
@@ -492,17 +504,20 @@ impl Writer {
                 push_record(&mut body, *tag, record);
             }
         }
+
         // The committed entry may still be in the queue. Then its position is written with a later batch.
         let committed = self.cache.lock().committed;
         if self.committed != committed && committed.is_some_and(|id| id.index <= self.last_index) {
             self.committed = committed;
             push_record(&mut body, TAG_COMMITTED, &to_bytes(&committed));
         }
+
         if self.segment.is_some() && self.offset == 0 {
             // The master was killed right after it had begun this segment.
             self.write_state()?;
         }
         self.write_batch(&body)?;
+
         {
             let mut cache = self.cache.lock();
             for request in batch {
@@ -512,6 +527,7 @@ impl Writer {
             cache.set_written_bytes(self.offset);
             cache.evict(batch.iter().map(|request| request.records.len()).sum());
         }
+
         self.recycle();
         self.report_usage(body.len() as u64);
         Ok(())
@@ -608,6 +624,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
+
         let mut all = vec![];
         while from < to {
             let mut some = self.read_entries(from, to, usize::MAX).await?;
@@ -673,6 +690,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let mut records = vec![];
         let mut bytes = 0;
         let mut range: Option<RangeInclusive<u64>> = None;
+
         {
             let mut cache = self.cache.lock();
             for entry in entries {
@@ -688,6 +706,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 records.push((TAG_ENTRY, record));
             }
         }
+
         for (records, entries) in full {
             let done = Completion::WithLaterRequest;
             self.send_entries(WriteRequest { records, entries, truncate_from: None, purge_upto: 0, done })?;

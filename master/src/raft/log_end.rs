@@ -52,6 +52,7 @@ impl LogEndFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => LogEnd::default(),
             Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
         };
+
         let lost_batches = recorded.next_batch.saturating_sub(found.next_batch);
         let fault = if found.segment < recorded.segment {
             "is missing".into()

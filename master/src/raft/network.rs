@@ -300,6 +300,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             let conn = self.conn(limit).await.map_err(|e| unreachable(&e))?;
             let peers = self.peers.clone();
             followers.on_connected(target);
+
             let sent = coalesce_appends(input, target, followers.clone()).then(move |request| {
                 // Appends are sent here, one after another, so that they are in the order of the log.
                 let conn = conn.clone();
@@ -323,6 +324,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                     (conn, (first, last), (term, since_boot, now), answer)
                 }
             });
+
             let acknowledged = self.acknowledged.clone();
             let followers = self.followers.clone();
             let answers = sent.map(move |(conn, (first, last), (term, since_boot, sent), answer)| {
@@ -573,17 +575,20 @@ mod tests {
         let holds = |groups: &[BTreeSet<u64>]| {
             acknowledged.quorum_age(1, 7, now, groups).is_some_and(|oldest| oldest < age)
         };
+
         assert!(holds(&[group(&[1])]), "it is the only master");
         assert!(!holds(&[group(&[1, 2, 3])]));
         acknowledged.record(2, 6, now);
         assert!(!holds(&[group(&[1, 2, 3])]), "an acknowledgement of another term");
         acknowledged.record(2, 7, ago(2 * age));
         assert!(!holds(&[group(&[1, 2, 3])]), "long ago");
+
         acknowledged.record(2, 7, now);
         acknowledged.record(2, 7, ago(2 * age));
         assert!(holds(&[group(&[1, 2, 3])]), "an older acknowledgement arrives later");
         assert!(!holds(&[group(&[1, 2, 3, 4])]), "two of four");
         assert!(!holds(&[group(&[1, 2, 3]), group(&[3, 4, 5])]), "nobody of the new group");
+
         acknowledged.record(4, 7, now);
         acknowledged.record(5, 7, now);
         assert!(holds(&[group(&[1, 2, 3]), group(&[3, 4, 5])]), "the leader may leave the group");

@@ -108,6 +108,7 @@ pub(super) fn replay(
         if at == 0 && batch == 0 {
             batch = header.as_ref().map_or(0, |header| header.batch);
         }
+
         let body = header.filter(|header| header.batch == batch).and_then(|header| {
             let body = rest.get(HEADER_BYTES..)?.get(..header.body_bytes)?;
             (crc32c(body) == header.body_crc).then_some(body)
@@ -119,6 +120,7 @@ pub(super) fn replay(
                 Ok((batch, at as u64))
             };
         };
+
         apply_records(body, mode, cache).ok_or("it has a record that cannot be decoded")?;
         batch += 1;
         at += (HEADER_BYTES + body.len()).next_multiple_of(BLOCK);
@@ -137,6 +139,7 @@ fn apply_records(mut body: &[u8], mode: ReplayMode, cache: &mut LogCache) -> Opt
         let len = u32::from_le_bytes(*len) as usize;
         let record = rest.get(..len)?;
         body = &rest[len..];
+
         match *tag {
             TAG_VOTE => cache.vote = Some(from_bytes(record)?),
             TAG_COMMITTED => cache.committed = from_bytes(record)?,

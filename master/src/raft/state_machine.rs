@@ -95,6 +95,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 tokio::task::yield_now().await;
             }
             began = true;
+
             self.position.applied = Some(entry.log_id);
             let applied = match entry.payload {
                 EntryPayload::Blank => Applied(None),
@@ -107,6 +108,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                         );
                         return Err(io::Error::other(why));
                     }
+
                     last = Some(LogEntry { index: entry.log_id.index, salt: logged.0.salt });
                     let mut state = self.state.write();
                     let before = frees_much_memory(&logged.0).then(|| state.clone());
@@ -122,11 +124,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     Applied(None)
                 }
             };
+
             if let Some(responder) = responder {
                 responder.send(applied);
                 answered = true;
             }
         }
+
         if last.is_some() {
             *self.last_entry.lock() = last;
         }

@@ -68,6 +68,7 @@ impl AccessRequests {
                 _ => deny(Code::Unexpected, "this cluster has no certificates"),
             };
         };
+
         match request {
             // While an open cluster gets certificates, some masters have one already.
             AccessRequest::Join { .. } => deny(Code::Unexpected, format!("{who} has a certificate already")),
@@ -213,6 +214,7 @@ impl AccessRequests {
             let why = format!("master {id} does not answer: start it first, or remove it from the group");
             return deny(Code::MastersUnchanged, why);
         }
+
         let began = Instant::now();
         loop {
             let has_no_key = |id: &&u64| self.leader.state().access().needs_renewal(Principal::Master(**id));
@@ -224,6 +226,7 @@ impl AccessRequests {
             }
             tokio::time::sleep(RECHECK_INTERVAL).await;
         }
+
         let latest = self.master.rotation_target();
         let text = |item: MemberItem| match item.name.as_str() {
             "" => item.who.to_string(),
@@ -242,6 +245,7 @@ impl AccessRequests {
             );
             return deny(Code::NotForProduction, why);
         }
+
         self.change_access(AccessCommand::FinishRotation).await
     }
 

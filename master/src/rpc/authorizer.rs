@@ -91,6 +91,7 @@ impl Authorizer {
             }
             PeerIdentity::Open | PeerIdentity::Stranger | PeerIdentity::Member { .. } => {}
         }
+
         self.leader.ensure_linearizable().await?;
         // `stamp_ns` locks the state, so call it first: a nested read lock could deadlock behind a waiting
         // writer.

@@ -85,6 +85,7 @@ impl Backups {
                 }
                 common_net::task::spawn(self.clone().expire(id));
             }
+
             match known.get_mut(&id) {
                 Some((last_request, transfer)) => {
                     *last_request = Instant::now();
@@ -94,6 +95,7 @@ impl Backups {
                 None => return MasterReply::refused(Code::NotFound, "this backup"),
             }
         };
+
         let piece = transfer.lock().await.piece(from).await;
         match piece {
             Some(bytes) => MasterReply::Backup(bytes),

@@ -125,6 +125,7 @@ pub(super) fn with_capabilities(
     // Sign with the second newest secret: the newest may not have reached all stores.
     let secrets = state.access().secrets();
     let Some((number, _, secret)) = secrets.get(1).or(secrets.first()) else { return reply };
+
     let mut keys = std::collections::BTreeMap::new();
     let mut capabilities: Vec<(ChunkHandle, StoreId, Capability)> = vec![];
     for config in chunk_configs(&reply).into_iter().filter(|config| config.handle != ChunkHandle::HOLE) {
@@ -138,6 +139,7 @@ pub(super) fn with_capabilities(
             capabilities.push((config.handle, *store, capability));
         }
     }
+
     if capabilities.is_empty() {
         reply
     } else {

@@ -121,6 +121,7 @@ impl StoreRequests {
                         .decide(|leadership, state, _| leadership.leases.may_add_store(state))
                         .map_err(refused)?;
                 }
+
                 // Stores that are added before the first chunk exists cause no event.
                 let is_added = is_new && self.leader.state().storage().next_chunk() > ChunkHandle(1);
                 let rack = register.rack.clone();
@@ -129,6 +130,7 @@ impl StoreRequests {
                     None => Command::Register(register),
                 };
                 let reply = self.propose(command, None).await;
+
                 if let StoreReply::Registered { store, session, server, .. } = reply {
                     if is_added {
                         let text = format!("the new store {store} of {server} was added in the rack {rack}");

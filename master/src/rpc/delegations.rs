@@ -55,6 +55,7 @@ impl NameRequests {
         let Caller { identity, limits, asker, mut cache } = caller;
         let until = Instant::now() + RECALL_TIMEOUT;
         let need = describe(&request).needed_right;
+
         loop {
             self.leader.ensure_linearizable().await?;
             let read = |state: &Metadata| match state.conflicts().delegation_conflict(asker, &request) {
@@ -67,6 +68,7 @@ impl NameRequests {
                 }),
                 None => read(&self.leader.state()).map(|reply| self.for_earlier_mounts(reply)),
             };
+
             match answer {
                 Ok(reply) => return Ok(reply),
                 Err(conflict) if self.delegations.wait_for_return(conflict, until).await => {
@@ -116,6 +118,7 @@ impl NameRequests {
         let until = Instant::now() + RECALL_TIMEOUT;
         let asker = Requester::Client(request.client);
         let need = describe_mutation(&mutation).needed_right;
+
         loop {
             let conflict = {
                 let state = self.leader.state();
@@ -132,9 +135,11 @@ impl NameRequests {
                 }
                 continue;
             }
+
             if let Err(why) = self.authorizer.reauthorize(identity, need) {
                 return Ok(Reply::Client(refusal(why)));
             }
+
             let again = || command(mutation.clone());
             let places = |state: &Metadata| {
                 (!state.journal().is_answered(request)).then(|| state.caches().affected_entries(&mutation))
@@ -142,6 +147,7 @@ impl NameRequests {
             let author = cache.as_ref().map(|cache| cache.author());
             let dropped = self.master.invalidate_caches(author, places, again).await?;
             let InvalidationProof { term, mark, places } = dropped;
+
             // The copy is needed only if a directory is delegated meanwhile.
             let may_conflict = self.leader.state().sharing().has_delegations();
             let again = may_conflict.then(|| mutation.clone());
@@ -149,6 +155,7 @@ impl NameRequests {
             if let Some(cache) = &mut cache {
                 cache.read_back(&self.leader, term, places);
             }
+
             match (reply, again) {
                 (Reply::Client(MasterReply::Refused { code: Code::Delegated, .. }), Some(again))
                     if Instant::now() < until && !matches!(again, Mutation::Delegation(_)) =>

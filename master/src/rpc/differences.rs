@@ -54,6 +54,7 @@ impl List {
             crate::raft::state_machine::lower_priority();
             let comparison = state.contents().compare(&query);
             drop(state);
+
             let mut skipped = 0..after;
             let mut page = DifferencePage::default();
             let mut bytes = 0;
@@ -71,6 +72,7 @@ impl List {
             // Sending fails only if the list was dropped.
             let _ = out.blocking_send(listed.map(|()| DifferencePage { is_last: true, ..page }));
         };
+
         let thread = std::thread::Builder::new().name("differences".into()).spawn(work);
         thread.map_err(|error| Refusal::new(Code::Unavailable, error))?;
         Ok(List { pages, last_page: DifferencePage::default(), last_after: after })
@@ -159,6 +161,7 @@ impl DifferenceRequests {
         let until = Instant::now() + WAIT_MAX;
         let snapshot =
             self.reader.query(|state| state.contents().check_comparison(limits.as_ref(), &query)).await?;
+
         let mut list = self.lists.find(&key);
         if list.is_none() {
             let is_live = [query.base, query.goal].contains(&TreeVersion::Live);
@@ -173,6 +176,7 @@ impl DifferenceRequests {
                 list = self.lists.add(key, || List::start(state, query, after))?;
             }
         }
+
         let page = async {
             match list {
                 Some(list) => list.lock().await.page(after).await,

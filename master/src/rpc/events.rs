@@ -119,6 +119,7 @@ impl Auditor {
             self.master.record_event(self.with_actor(caller, deed.requested_note()), None).await;
             return None;
         }
+
         let is_in_change = matches!(request, MasterRequest::Mutate { .. }) && self.master.keeps_events();
         let last_event = self.leader.state().journal().events().last_number();
         Some(PendingEvent {

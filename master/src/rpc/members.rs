@@ -187,6 +187,7 @@ impl GroupChanges {
         let began = Instant::now();
         let mut heard = Instant::now();
         let there = self.master.status().await.applied;
+
         loop {
             let members = self.leader.members().ok_or(Code::NotLeader)?;
             let member =
@@ -194,6 +195,7 @@ impl GroupChanges {
             if member.has_caught_up() && self.has_applied(addr, there).await {
                 return Ok(());
             }
+
             if member.live {
                 heard = Instant::now();
             }
@@ -215,6 +217,7 @@ impl GroupChanges {
         if !was_admitted || members(&self.leader.raft).contains_key(&id) {
             self.leave_group(id, force).await?;
         }
+
         // Revoke the certificate, which would otherwise still grant full access.
         if was_admitted {
             let remove = Command::Access(AccessCommand::Remove { who });

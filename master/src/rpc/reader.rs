@@ -116,6 +116,7 @@ impl StateReader {
             if lacking.is_empty() {
                 return Ok(MasterReply::Done);
             }
+
             if let Some((store, _)) = lacking.iter().find(|(_, is_earlier_build)| *is_earlier_build) {
                 let why = format!(
                     "the masters have done it, but {store} goes on as before until its chunkserver is upgraded"

@@ -133,6 +133,7 @@ mod tests {
         let body = wire::encode(&MasterRequest::Stores);
         slow.on_answered(RequestTimes::new(Instant::now()), &body, &state);
         assert!(slow.list().is_empty());
+
         let Some(received) = Instant::now().checked_sub(Duration::from_secs(1)) else { return };
         let mut steps = RequestTimes::new(received);
         steps.permitted();
@@ -142,6 +143,7 @@ mod tests {
         let names: Vec<&str> = only.steps.iter().map(|(step, _)| step.as_str()).collect();
         assert_eq!((only.kind.as_str(), names), ("Stores", vec!["permitted", "answered"]));
         assert!(only.steps.iter().all(|(_, us)| (1_000_000..10_000_000).contains(us)), "{only:?}");
+
         let waits = MasterRequest::Recalls { holder: ClientId(1) };
         slow.on_answered(steps, &wire::encode(&waits), &state);
         assert_eq!(slow.list().len(), 1, "the client has asked the master to wait");

@@ -93,6 +93,7 @@ impl PlannedStops {
                 return deny(Code::BadArgument, "the caller is no server with a certificate: name one");
             }
         };
+
         let mut last = self.announcer.0.lock().await;
         self.leader.ensure_linearizable().await?;
         // Another leader could allow a stop between the verdict and the entry, so both must be of one term.
@@ -103,6 +104,7 @@ impl PlannedStops {
         // that is already down costs nothing: it only defers repairs.
         let is_stopped = named.is_some() && !is_master && !verdict.is_up;
         let verdict = if is_stopped { StopVerdict { cost: StopCost::Nothing, ..verdict } } else { verdict };
+
         let ms = match wish {
             StopAction::Begin { ms, .. } if ms > MAINTENANCE_MS_MAX => {
                 return deny(Code::BadArgument, "maintenance takes at most a week");
@@ -120,6 +122,7 @@ impl PlannedStops {
         else {
             return Ok(MasterReply::Stops(vec![verdict]));
         };
+
         let request = match last.take().filter(|(_, at)| at.elapsed() < CLIENT_ID_TTL) {
             Some((last, _)) => RequestId { seq: last.seq + 1, ..last },
             None => RequestId { client: ClientId(rand::random()), seq: 1 },
@@ -130,6 +133,7 @@ impl PlannedStops {
             Principal::Client(_) => unreachable!("a client gets no verdict"),
         };
         let lowest = request.seq;
+
         // A server's own announcements are not recorded as events, or they could flood the event list.
         let event = match named {
             Some(_) => {
@@ -142,6 +146,7 @@ impl PlannedStops {
             }
             None => None,
         };
+
         let change = Command::Mutate { request, lowest, mutation };
         let command = if let Some(event) = &event { event.wrap(change) } else { change };
         let Reply::Client(reply) = self.leader.propose(command, Some(term)).await? else {
@@ -150,6 +155,7 @@ impl PlannedStops {
         if let Some(event) = event {
             self.auditor.end_event(caller, event, &reply).await;
         }
+
         if reply != MasterReply::Done {
             return Ok(reply);
         }

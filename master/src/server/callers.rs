@@ -177,6 +177,7 @@ impl Callers {
             let sum = sums.entry(key).or_default();
             *sum = (sum.0 + connections, sum.1.plus(counts));
         };
+
         for connected in table.open.values() {
             let (Some(client), usage) = (connected.client(), connected.usage.lock()) else { continue };
             add((client, usage.process.clone()), 1, usage.meter.sum_before(second));
@@ -186,6 +187,7 @@ impl Callers {
         {
             add((client.clone(), None), 0, meter.sum_before(second));
         }
+
         let load = |(((who, addr), process), (connections, counts))| ClientLoad {
             who,
             name: String::new(),
@@ -249,6 +251,7 @@ mod tests {
             IoCounts { master_requests: 999, store_requests: 2, read_bytes: 1 << 16, written_bytes: 0 };
         mount.connected.on_activity(Activity { process, counts }, at(20));
         (0..5).for_each(|n| callers.add(&peer(PeerIdentity::Open)).connected.on_request(at(16 + n)));
+
         let weights =
             |s| Vec::from_iter(callers.clients(at(s)).iter().map(|c| (c.connections, c.counts.load_score())));
         assert_eq!(weights(21), [(0, 5), (1, 3)]);

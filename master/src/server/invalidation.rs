@@ -37,9 +37,11 @@ impl Master {
         if let Some(left) = self.contacts.old_lease_time_left() {
             tokio::time::sleep(left).await;
         }
+
         let began = Instant::now();
         let number = self.leader.decide(|leadership, _, _| leadership.caches.begin_change(author));
         let mark = CacheMark::new(&self.leader, term, number);
+
         loop {
             let ended = self.leader.cache_wakers.next_progress();
             let (woken, wait, places) = self.leader.decide(|leadership, state, now| {
@@ -53,6 +55,7 @@ impl Master {
                 (leadership.caches.take_leases_to_wake(), Ok(wait.map(|until| until.since(now))), places)
             });
             self.leader.cache_wakers.wake_mounts(&woken);
+
             match wait {
                 Err(()) => return Err(self.leader.not_serving()),
                 Ok(None) => return Ok(InvalidationProof { term, mark, places }),

@@ -54,6 +54,7 @@ mod tests {
         let key = PublicKey([9; 32]);
         let old = PublicKey([1; 32]);
         let new = PublicKey([2; 32]);
+
         let connect = |authority| {
             let identity = PeerIdentity::Member { who, key };
             let addr = "10.0.0.1:5".parse().ok();
@@ -68,11 +69,13 @@ mod tests {
             let item = MemberItem { who, key, name: String::new(), rights, ms, last_use, is_outdated };
             uses.describe(item, latest)
         };
+
         assert_eq!(described(Some(new)).last_use, None);
         connect(old);
         assert_eq!(described(None).last_use.expect("it has connected").0, "10.0.0.1:5");
         assert!(described(Some(new)).is_outdated && !described(None).is_outdated);
         assert_eq!(uses.with_certificate_of(new), []);
+
         connect(new);
         assert!(!described(Some(new)).is_outdated);
         assert_eq!(uses.with_certificate_of(new), [who]);

@@ -136,6 +136,7 @@ mod tests {
             // It is too early for this one.
             histories.add(store, figures(u64::MAX), None, began + every * n as u32 + every / 4);
         }
+
         let found = histories.older_than(0, u32::MAX, now + every / 2, |_| true);
         let samples = &found[0].samples;
         assert_eq!(samples[0], (FIGURES_MS / 2, figures(1500)));
@@ -143,6 +144,7 @@ mod tests {
         let recent = samples.iter().filter(|(age, _)| *age < FULL_RESOLUTION_FOR.as_millis() as u64).count();
         assert_eq!((recent, samples.len()), (120, 120 + 100));
         assert!(samples.iter().all(|(age, figures)| age / FIGURES_MS == 1500 - figures.reads));
+
         let later = histories.older_than(samples[9].0, u32::MAX, now + every / 2, |_| true);
         assert_eq!(later[0].samples, samples[10..]);
         let latest = histories.older_than(0, 2, now + every / 2, |_| true);

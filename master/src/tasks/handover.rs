@@ -36,6 +36,7 @@ pub async fn watch_disk_stalls(leader: Arc<Leader>, watchdog: Arc<DiskWatchdog>,
         if stands < late || leader.leading_term().is_none() {
             continue;
         }
+
         let fastest = leader.followers.fastest(now);
         let Some((to, answers)) = fastest.filter(|(_, answers)| *answers < late / LATENCY_DIVISOR) else {
             continue;

@@ -24,6 +24,7 @@ pub async fn run(master: Arc<Master>, delegations: Arc<DelegationRecaller>) {
     let leader = &master.leader;
     let mut scan = LifecycleScan::default();
     let mut pause = IDLE_PAUSE;
+
     loop {
         tokio::time::sleep(std::mem::replace(&mut pause, IDLE_PAUSE)).await;
         let is_log_full = master.disk_space.is_low() && master.disk_space.log_left() < LOG_RESERVED_BYTES;
@@ -31,6 +32,7 @@ pub async fn run(master: Arc<Master>, delegations: Arc<DelegationRecaller>) {
             scan = LifecycleScan::default();
             continue;
         }
+
         let Some(wall_ns) = leader.clock.confirmed_ns() else { continue };
         let began = Instant::now();
         let now = leader.now();
@@ -39,12 +41,14 @@ pub async fn run(master: Arc<Master>, delegations: Arc<DelegationRecaller>) {
         // The step is cancelled only when the master ends.
         let Ok((batch, advanced)) = step.await else { return };
         scan = advanced;
+
         let Some(batch) = batch else { continue };
         pause = began.elapsed() * PAUSE_PER_WORK;
         if batch.is_empty() {
             continue;
         }
         pause += ENTRY_PAUSE;
+
         let bucket = batch.bucket();
         match delete(&master, &delegations, &batch).await {
             Ok(Reply::Client(MasterReply::Object(ObjectReply::Deleted(refusals)))) => {

@@ -38,11 +38,13 @@ pub async fn watch(master: Arc<Master>) {
     let mut round = 0u64;
     let raft = &master.leader.raft;
     let clock = &master.leader.clock;
+
     loop {
         let is_urgent = clock.wait_for_round(POLL_INTERVAL).await;
         round += 1;
         let voters = raft.metrics().borrow_watched().membership_config.membership().voter_ids().collect();
         clock.begin_round(master.id, voters);
+
         let members = members(raft);
         for (id, node) in &members {
             master.peers.record(*id, node);
@@ -51,6 +53,7 @@ pub async fn watch(master: Arc<Master>) {
             let is_at = |addr| members.get(id).is_some_and(|node| node.addr == addr);
             !conn.is_closed() && master.peers.may_use(*id, conn) && is_at(conn.addr())
         });
+
         let others = members.keys().filter(|id| **id != master.id);
         let requests = others.map(|id| {
             let conn = conns.get(id).cloned();
@@ -67,6 +70,7 @@ pub async fn watch(master: Arc<Master>) {
         });
         let answers: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
         clock.end_round(is_urgent);
+
         master.leader.group.on_probes(answers.iter().map(|(id, ..)| *id).collect());
         for (id, conn, found) in &answers {
             if found.leader == Some(*id) {
@@ -74,6 +78,7 @@ pub async fn watch(master: Arc<Master>) {
             }
         }
         check_own_id(&master, answers.iter().map(|(_, _, found)| found), &mut logged.id_conflict);
+
         if master.leader.leading_term().is_some() {
             compare_clocks(&master, answers.iter().map(|(_, _, found)| found), &mut logged.skewed_clocks);
             find_full_disks(&master, answers.iter().map(|(id, conn, _)| (*id, conn.clone()))).await;
@@ -86,6 +91,7 @@ pub async fn watch(master: Arc<Master>) {
                     .await;
             }
         }
+
         conns.extend(answers.into_iter().map(|(id, conn, _)| (id, conn)));
     }
 }
@@ -182,6 +188,7 @@ async fn update_member_records(
     let members = members(&master.leader.raft);
     let knows = master.leader.state().has(Feature::MasterDirectories);
     let own = master.identity();
+
     let mut changed = BTreeMap::new();
     let mut compare = |id: u64, addr: &str, directory: Option<u128>| {
         let Some(old) = members.get(&id) else { return };
@@ -190,6 +197,7 @@ async fn update_member_records(
             changed.insert(id, new);
         }
     };
+
     for (id, conn, found) in answers {
         // The member was found through the configuration, and says itself that it listens there.
         let moved = Some(conn.addr()).filter(|addr| *addr == found.listen);
@@ -197,6 +205,7 @@ async fn update_member_records(
             compare(*id, addr, found.directory);
         }
     }
+
     if let Some(node) = members.get(&master.id) {
         // The recorded address may be another name for the one that this master listens on.
         let reached = if node.addr == own.listen {
@@ -214,6 +223,7 @@ async fn update_member_records(
         let addr = if own_address.has_moved(reached) { &own.listen } else { &node.addr };
         compare(master.id, addr, own.directory);
     }
+
     if changed.is_empty() {
         return;
     }
@@ -223,6 +233,7 @@ async fn update_member_records(
             tracing::info!(master = id, %old, new = %node.addr, "the group records the new address of a master");
         }
     }
+
     // Without a majority nothing is decided, and the next round tries again.
     let change = master.leader.raft.change_membership(ChangeMembers::SetNodes(changed), true);
     let _ = tokio::time::timeout(POLL_INTERVAL, change).await;

@@ -46,6 +46,7 @@ async fn keep_saved(master: Arc<Master>) {
     let mut saved = None;
     let mut flushed_at: Option<Instant> = None;
     let mut has_warned = false;
+
     loop {
         let Some(moment) = master.leader.group.last_contact().filter(|last| Some(*last) != saved) else {
             tokio::time::sleep(TICK).await;
@@ -56,10 +57,12 @@ async fn keep_saved(master: Arc<Master>) {
         if flushes {
             flushed_at = Some(Instant::now());
         }
+
         let term = master.leader.raft.metrics().borrow_watched().current_term;
         let dir = master.dir.clone();
         let save = common_net::task::spawn_blocking(move || last_majority::save(&dir, term, moment, flushes));
         let done = save.await.map_err(io::Error::other).flatten();
+
         if !has_warned && let Err(error) = &done {
             let dir = master.dir.display();
             tracing::warn!(%error, %dir, "cannot save the time of the last majority; check this disk");

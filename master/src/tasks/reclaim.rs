@@ -28,6 +28,7 @@ pub async fn run(master: Arc<Master>) {
     let mut search = ReclaimSearch::default();
     let mut search_at = Instant::now();
     let mut recorded: Option<Instant> = None;
+
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Some(term) = leader.begin_term_if_new() else {
@@ -35,6 +36,7 @@ pub async fn run(master: Arc<Master>) {
             leader.trash_searched_ns.store(0, Ordering::Relaxed);
             continue;
         };
+
         if leader
             .state()
             .contents()
@@ -43,6 +45,7 @@ pub async fn run(master: Arc<Master>) {
             *leader.reclaimable_space_seen.lock() = Some(Instant::now());
         }
         reclaim_for_quotas(leader, term).await;
+
         if Instant::now() < search_at {
             continue;
         }
@@ -96,6 +99,7 @@ async fn reclaim_for_stores(leader: &Leader, search: &mut ReclaimSearch) -> Opti
         leader.trash_searched_ns.store(0, Ordering::Relaxed);
         return None;
     };
+
     if !state.has(Feature::Ledger) {
         let trash_ns = master_core::legacy::trash_to_delete_early_v13(
             state.contents(),
@@ -107,6 +111,7 @@ async fn reclaim_for_stores(leader: &Leader, search: &mut ReclaimSearch) -> Opti
             budget: EXPIRE_INODES_MAX,
         });
     }
+
     let mut taken = std::mem::take(search);
     let round =
         common_net::task::spawn_blocking(move || (taken.run_round(state.contents(), claimed_ns), taken));

@@ -13,16 +13,19 @@ pub async fn run_round(repairs: &mut Repairs, leader: &Leader, term: u64) {
     let state = || leader.state();
     repairs.set_wall_clock(leader.wall_ns());
     repairs.begin_round(leader.now(), clock_ns, &state());
+
     let list = repairs.list(leader.now(), &state());
     if let Some(list) = list {
         *leader.repairs.lock() = list;
     }
+
     let late = repairs.end_late_attempts(leader.now(), &state());
     for command in late {
         if leader.propose(command, Some(term)).await.is_err() {
             return;
         }
     }
+
     loop {
         let next = repairs.next(leader.now(), &state(), rand::random());
         match next {

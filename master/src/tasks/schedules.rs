@@ -17,6 +17,7 @@ pub async fn run(master: Arc<Master>, delegations: Arc<DelegationRecaller>) {
             continue;
         };
         let Some(wall_ns) = master.leader.clock.confirmed_ns() else { continue };
+
         let due = snapshots_to_take(&master.leader.state(), wall_ns);
         for (directory, interval) in due {
             if delegations.recall_tree(directory, Instant::now() + CHECK_INTERVAL).await

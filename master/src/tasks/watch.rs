@@ -53,18 +53,21 @@ async fn monitor_term(master: &Master, term: u64) {
     let mut problems = ProblemWatch::default();
     let mut pace = ReportPace::default();
     let mut was_kept = None;
+
     while master.leader.leading_term() == Some(term) {
         // A term can begin under a state machine version that keeps no events.
         if was_kept.is_none_or(|was_kept: bool| !was_kept && master.keeps_events()) {
             was_kept = Some(master.keeps_events());
             master.record_event(new_leader_note(master, term), Some(term)).await;
         }
+
         // A new leader first waits for the stores' heartbeats. Without a quorum there is no report.
         let is_known = master.live_stores().await.is_ok();
         let began = Instant::now();
         let report = if is_known { master.health_findings().await.ok() } else { None };
         let pause = pace.pause_after(began.elapsed());
         *master.last_health.lock() = report.clone().map(Findings::into_report);
+
         if let Some(report) = report {
             if master.keeps_events() {
                 problems.set_open_problems(master.leader.state().journal().events().open_problems());

@@ -52,6 +52,7 @@ impl CertificateAcceptance {
             if has_followed && (own.authorities().len() == 1 || *followed == trusted) {
                 return Ok(());
             }
+
             if has_followed {
                 let group = master.leader.members().ok_or(Code::NotLeader)?;
                 let rejecting = rejecting_followers(&group, &probe_identity(master)?).await;

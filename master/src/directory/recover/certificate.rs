@@ -49,6 +49,7 @@ impl Certificate {
             );
             return Ok(None);
         };
+
         let masters = vec![config.listen.clone()];
         if matches!(from, CertificateSource::NewAuthority) {
             let new = Authority::new();
@@ -57,6 +58,7 @@ impl Certificate {
             let master = RecoveredMaster { id, key, certified_as: None };
             return Ok(Some(Certificate { file, rejoin_authority: Some(new), master }));
         }
+
         if !authority.private.0.is_empty() {
             let authority = Authority::from_secret(&authority.private).map_err(anyhow::Error::msg)?;
             let (file, key) = authority.credential(config.cluster_id(), &masters, who);
@@ -64,17 +66,20 @@ impl Certificate {
             let master = RecoveredMaster { id, key, certified_as: None };
             return Ok(Some(Certificate { file, rejoin_authority: None, master }));
         }
+
         let CertificateSource::File(from) = from else {
             bail!(
                 "a backup has no private keys: name the `credential.toml` of a master of this cluster with --credential. If \
                  none is left, all chunkservers and clients can join again (--rejoin)"
             );
         };
+
         let of_file = || from.display().to_string();
         let text = std::fs::read_to_string(from).with_context(|| format!("read {}", from.display()))?;
         let file = CredentialFile::parse(&text).map_err(anyhow::Error::msg).with_context(of_file)?;
         let credential = Credential::of(&file).map_err(anyhow::Error::msg).with_context(of_file)?;
         let credential = credential.with_context(|| format!("{} has no certificate", from.display()))?;
+
         let (Some(Principal::Master(lost)), Some(key)) = (credential.principal(), credential.key()) else {
             bail!(
                 "{} is not the credential of a master: use `credential.toml` from a master's directory",
@@ -84,6 +89,7 @@ impl Certificate {
         let cluster = credential.cluster();
         ensure!(cluster == config.cluster_id(), "{} is of another cluster, {cluster}", from.display());
         ensure!(lost != id, "id: one that no master of this cluster had");
+
         // If the backup predates a rotation, only the file has the authority that signed the chunkservers'
         // certificates.
         let known = state.access().trusted_keys();
@@ -130,6 +136,7 @@ mod tests {
             );
             Config::parse(&text).expect("it is valid")
         };
+
         let new = config(4);
         let cluster = config(4).cluster_id();
         let mut state = Metadata::new();
@@ -154,6 +161,7 @@ mod tests {
         ] {
             state.apply(&LogCommand { log_time_ns: 1, wall_ns: 1, salt: 1, command });
         }
+
         let write = |name: &str, file: &CredentialFile| {
             let path = home.path().join(name);
             std::fs::write(&path, toml::to_string(file).expect("it is text")).expect("there is space");
@@ -165,6 +173,7 @@ mod tests {
             let refused = Certificate::new(config, &mut state.clone(), from);
             format!("{:#}", refused.err().expect("it must be refused"))
         };
+
         let backup = state.clone().without_secrets();
         assert!(refused(&backup, &new, &CertificateSource::Nothing).contains("--credential"));
         assert!(refused(&backup, &new, &client).contains("not the credential of a master"));

@@ -25,6 +25,7 @@ pub fn load_charts(minutes: &[(u32, MinuteLoad)]) -> Markup {
     // The present minute may not have its record yet.
     let first = usize::from(by_age[0].is_none());
     let day = &by_age[first..][..MINUTES_PER_DAY as usize];
+
     html! {
         section {
             h2 { "Last hour" }
@@ -57,12 +58,14 @@ fn charts(minutes: &[Option<MinuteLoad>], in_a_point: usize, ticks: [&str; 3]) -
         };
         Line { name: name.into(), summary: figure.unwrap_or("–".into()), values }
     };
+
     let chart = |title: &str, lines: &[Line]| Chart {
         title: title.into(),
         lines: lines.into(),
         ticks: ticks.map(String::from).into(),
         ..Chart::default()
     };
+
     let data = [
         line("read", |minute| Some(minute.read_bytes as f64 / 60e6)),
         line("written", |minute| Some(minute.written_bytes as f64 / 60e6)),
@@ -74,6 +77,7 @@ fn charts(minutes: &[Option<MinuteLoad>], in_a_point: usize, ticks: [&str; 3]) -
     // Durations above the largest bound of a bucket are drawn at 10 s.
     let latency =
         [line("99 of 100 within", |minute| minute.p99_us.map(|us| us.min(10_000_000) as f64 / 1000.0))];
+
     html! { div.plots { (chart("MB/s", &data)) (chart("Operations/s", &operations)) (chart("Latency, ms", &latency)) } }
 }
 

@@ -159,13 +159,16 @@ mod tests {
         };
         let entries = vec![entry(b"a b", true, 2), entry(b"\xff\n", false, 1536)];
         let found = Ok(PathContent::Directory { entries, more: false });
+
         let shown = files_page(&FilesView { path: path.clone(), content: found });
         assert!(shown.contains("&lt;script&gt;") && is_harmless(&shown), "{shown}");
         assert!(shown.contains(r"\xff\n") && shown.contains("1.5 KiB"), "{shown}");
+
         let address = link(&child_path(&path, b"a b"));
         assert!(shown.contains(&address) && !address.contains(['<', '"', ' ']), "{address}");
         let (_, query) = address.split_once('?').unwrap();
         assert_eq!(path_in_query(query), Some(child_path(&path, b"a b")));
+
         let stores = vec![StoreId(3), StoreId(1)];
         let chunks = vec![ChunkRow { handle: ChunkHandle(7), start: 0, length: 10, code: None, stores }];
         let found = Ok(PathContent::File { length: 10, chunks, count: 1 });

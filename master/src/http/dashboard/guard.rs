@@ -25,12 +25,14 @@ pub fn admit(request: &Request, own: SocketAddr, token_file: Option<&Path>) -> R
         if !is_local_request(request, own.ip()) {
             return Err(Response::text(403, why));
         }
+
         let table = |name| std::fs::read_to_string(format!("/proc/self/net/{name}")).unwrap_or_default();
         let owners = socket_owners(&(table("tcp") + &table("tcp6")), request.from.port(), own.port());
         let is_trusted =
             !owners.is_empty() && owners.iter().all(|user| [0, geteuid().as_raw()].contains(user));
         return Ok(if is_trusted { Visitor::Trusted } else { Visitor::Local });
     };
+
     let content = std::fs::read_to_string(path);
     match content.as_ref().map(|content| content.trim_start_matches('\u{feff}').trim()) {
         Ok("") => {

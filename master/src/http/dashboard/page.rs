@@ -51,6 +51,7 @@ pub fn page(view: &View) -> String {
         },
         Err(unknown) => leaderless_page(unknown),
     };
+
     let content = html! {
         (content)
         p.note {
@@ -60,6 +61,7 @@ pub fn page(view: &View) -> String {
             }
         }
     };
+
     let title = match &view.report {
         Ok(found) if found.health.problems.is_empty() => "Cairn".into(),
         Ok(found) => format!("({}) Cairn", found.health.problems.len()),
@@ -126,6 +128,7 @@ fn safety_section(found: &ClusterReport) -> Markup {
         Safety::Reduced => "reduced",
         Safety::AtRisk => "at-risk",
     };
+
     html! {
         section class={ "data " (class) } {
             div {
@@ -152,6 +155,7 @@ fn replica_matrix(chunks: &[(u8, u8, u64)]) -> Markup {
     let count = |wanted: u8, live: u8| -> u64 {
         chunks.iter().filter(|(w, l, _)| (*w, *l) == (wanted, live)).map(|(.., count)| count).sum()
     };
+
     html! {
         table.matrix {
             caption { "Chunks by wanted and live replicas" }
@@ -237,6 +241,7 @@ fn servers_section(found: &ClusterReport) -> Markup {
     let mut stores: Vec<&StoreInfo> = found.stores.iter().collect();
     common::cold::sort_by_key(&mut stores, |store| (!found.state_of(store).1, store.store));
     let cell = |label: &str, text: String| html! { td.number data-label=(label) { (text) } };
+
     html! {
         section {
             h2 { "Servers" }
@@ -328,6 +333,7 @@ fn space_by_category(
 fn space_section(found: &ClusterReport) -> Markup {
     let (capacity, used) = found.capacity_and_used();
     let (servers, racks) = found.servers_and_racks();
+
     html! {
         section {
             h2 { "Space" }
@@ -359,6 +365,7 @@ fn repair_section(found: &ClusterReport) -> Markup {
     let active = items.iter().filter(|item| item.target.is_some()).count() as u64;
     let is_complete = safety(&found.health.chunks).0 == Safety::Safe;
     let waits = |item: &&RepairItem| item.target.is_none() && !item.why.is_empty();
+
     html! {
         section {
             h2 { "Repair" }

@@ -144,6 +144,7 @@ impl DataSource {
         else {
             return unexpected();
         };
+
         let details = MasterRequest::StoreDetails { after: StoreId(0), limit: LIST_PAGE_MAX };
         let hosts = match self.query(details).await {
             Ok(MasterReply::StoreDetails(details)) => details,
@@ -163,6 +164,7 @@ impl DataSource {
             Ok(MasterReply::Accounts(page)) => page.cluster,
             _ => None,
         };
+
         let largest = match last.largest_entries.get() {
             Some(largest) => largest,
             None => last
@@ -180,6 +182,7 @@ impl DataSource {
             events: events.unwrap_or_default(),
             clients: clients.unwrap_or_default(),
         };
+
         stores.retain(|store| !store.given_up);
         Ok(ClusterReport {
             leader: status.leader,
@@ -269,11 +272,13 @@ impl DataSource {
         let MasterReply::Attr(attr) = self.query(MasterRequest::Stat { path: path.into() }).await? else {
             return unexpected();
         };
+
         match attr.kind {
             FileKind::Directory => {
                 if let Ok(entries) = self.largest_entries(path, PAGE_ROWS_MAX).await {
                     return Ok(PathContent::Directory { more: attr.count > entries.len() as u64, entries });
                 }
+
                 // The directory is in a snapshot, or the leader is of an earlier build.
                 let request = MasterRequest::List { path: path.into(), after: vec![], limit: PAGE_ROWS_MAX };
                 let MasterReply::Entries { entries, more } = self.query(request).await? else {

@@ -158,6 +158,7 @@ pub fn safety(chunks: &[(u8, u8, u64)]) -> (Safety, String) {
         let verb = if some == 1 { one } else { more };
         format!("{} of {all} {verb}", with_commas(some))
     };
+
     let unreadable = count(|_, live| live == 0);
     let single = count(|wanted, live| wanted > 1 && live == 1);
     let lacking = count(|wanted, live| live < wanted);
@@ -343,11 +344,13 @@ mod tests {
         };
         assert_eq!(found.days_until_full(), Some(2.0));
         assert_eq!(found.repair_seconds(), None, "nothing is copied");
+
         found.stores[0].used = 1000;
         found.health.chunks = vec![(2, 1, 10)];
         found.repairs.1 = 10;
         found.store_histories[0].samples[0].1.copied_bytes = 500;
         assert_eq!(found.repair_seconds(), Some(10.0));
+
         found.load_by_minute.truncate(2);
         assert_eq!(found.days_until_full(), None, "two minutes say little");
     }

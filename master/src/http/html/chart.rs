@@ -89,9 +89,11 @@ impl Render for Chart {
         let steps = if self.is_logarithmic { (high / low).log10().round() as u32 } else { 2 };
         let class = |n: usize| format!("line{}", n % COLOURS);
         let x = |share: f64| format!("{:.1}", share * WIDTH);
+
         let mut kinds: Vec<&str> = self.marks.iter().map(|mark| mark.kind).collect();
         common::cold::sort(&mut kinds);
         kinds.dedup();
+
         html! {
             figure {
                 figcaption {

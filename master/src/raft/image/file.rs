@@ -105,9 +105,11 @@ impl Image {
         if magic != *MAGIC_WHOLE && magic != *MAGIC_PAGED {
             return Err(corrupt("it is no image, or of another version of Cairn"));
         }
+
         let (list, mut records) = sections(&file, magic == *MAGIC_PAGED)?;
         let meta = records.next().transpose()?.ok_or_else(|| corrupt("it is empty"))?;
         let meta = from_bytes(&meta).ok_or_else(|| corrupt("its description cannot be decoded"))?;
+
         let (image, pages) = if let Some(list) = list {
             let files = PageFiles::open(dir, &file, &list)?;
             let pages = files.load(&list)?;
@@ -116,6 +118,7 @@ impl Image {
         } else {
             (Image::whole(file, None)?, vec![])
         };
+
         let mut failed = None;
         let parts = records.map_while(|part| part.map_err(|error| failed = Some(error)).ok());
         let state = Metadata::load(pages.into_iter(), parts);

@@ -129,6 +129,7 @@ impl PageFiles {
         common::cold::sort_by_key(&mut by_offset, |(_, at)| (at.file, at.offset));
         let stretch = |at: &PageLocation| (at.file, at.offset / BATCH_BYTES);
         let batches: Vec<_> = by_offset.chunk_by(|(_, a), (_, b)| stretch(a) == stretch(b)).collect();
+
         let next = AtomicUsize::new(0);
         let load_batches = || {
             let mut pages = vec![];
@@ -145,6 +146,7 @@ impl PageFiles {
             }
             io::Result::Ok(pages)
         };
+
         let threads = std::thread::available_parallelism().map_or(1, usize::from).min(LOADING_THREADS_MAX);
         let mut pages = std::thread::scope(|scope| {
             let others: Vec<_> = (1..threads.min(batches.len())).map(|_| scope.spawn(load_batches)).collect();
@@ -154,6 +156,7 @@ impl PageFiles {
             }
             io::Result::Ok(pages)
         })?;
+
         common::cold::sort_by_key(&mut pages, |(index, _)| *index);
         Ok(pages.into_iter().map(|(_, page)| page).collect())
     }
