@@ -5,7 +5,7 @@
 //!
 //! A new problem needs a row in the table, a check that `HealthCheck::findings` calls
 //! (`master/core/src/leader/health.rs`), and a line in `docs/health.md`. Its events, its metric and its place
-//! on the dashboard follow from these.
+//! on the dashboard follow from these. The rows are sorted by their quoted names.
 
 use crate::{FileId, Principal, ServerId, StoreId};
 use std::fmt;

@@ -2,8 +2,8 @@
 //!
 //! A version defines what each log entry does to the state, placement included, and what the reply is.
 //! Masters with different builds, and masters that start from Raft snapshots of different age, must reach the
-//! same state. So a change of that behaviour is a new feature with a new version, and entries before it keep
-//! their old effect.
+//! same state. So a change of that behaviour is a new feature with an unreleased version, and entries before
+//! it keep their old effect.
 
 /// A state machine version. Configurations and messages have it as a number, under the name `rules`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Reports long waits to the user.
+//! Reports long waits to the callback of `Client::connect_telling`. The worker of a mount has none.
 
 use std::fmt;
 use std::time::Duration;

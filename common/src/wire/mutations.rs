@@ -514,6 +514,8 @@ pub enum ExpectedKind {
 }
 
 /// How the files of a directory are stored. `None` fields are inherited from the parent directory.
+///
+/// Logs and released programs fix these fields, so a new setting needs a type and a mutation of its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Policy {
     /// Replicas of a chunk, 1-5.

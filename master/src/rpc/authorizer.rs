@@ -93,7 +93,7 @@ impl Authorizer {
         }
 
         self.leader.ensure_linearizable().await?;
-        // `stamp_ns` locks the state, so call it first: a nested read lock could deadlock behind a waiting
+        // `log_time_ns` locks the state, so call it first: a nested read lock could deadlock behind a waiting
         // writer.
         let now = self.leader.log_time_ns();
         let state = self.leader.state();

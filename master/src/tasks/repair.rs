@@ -6,7 +6,7 @@ use master_core::leader::{NextRepair, Repairs};
 
 /// Runs one round of repairs. Stops early if a proposal fails.
 pub async fn run_round(repairs: &mut Repairs, leader: &Leader, term: u64) {
-    // `stamp_ns` locks the state, so call it first: a nested read lock could deadlock behind a waiting
+    // `log_time_ns` locks the state, so call it first: a nested read lock could deadlock behind a waiting
     // writer.
     let clock_ns = leader.log_time_ns();
     // Lock the state separately for each slow step, so that writers can run in between.

@@ -67,7 +67,8 @@ impl OpenFile {
         if data.len() == room { Gathered::Full } else { Gathered::Taken }
     }
 
-    /// Starts to send the buffer, waiting only for the in-flight limits. `sync` also returns any error.
+    /// Starts to send the buffer. It can wait for writes in flight, for the masters, and for the seal of a
+    /// full chunk. `sync` also returns any error.
     #[doc(hidden)]
     pub async fn send_gathered(&self) -> Result<()> {
         let mut state = self.state.lock().await;

@@ -76,7 +76,7 @@ impl Builder {
             }
             Part::Rules(number) if number <= RULES => self.step.rules = Rules(number),
             Part::Head(_) | Part::Rules(_) => return Err(Code::UnknownVersion),
-            // Only a fragment within fragments is left.
+            // A fragment within fragments, or a part that is missing from its owner's `take_part`.
             _ => return Err(Code::BadBody),
         }
         Ok(())
