@@ -19,7 +19,7 @@ mod read_window;
 mod segment_files;
 pub(crate) mod stream_memory;
 pub(crate) mod write;
-pub(crate) mod writer;
+pub(crate) mod writer_ids;
 
 use crate::masters::store_table::StoreTableCopy;
 use crate::masters::{Masters, unpack};
@@ -43,7 +43,7 @@ use std::time::{Duration, Instant};
 use stream_memory::StreamMemory;
 use tokio::sync::oneshot;
 use write::PUSH_STALL_MS;
-use writer::WriterIdentity;
+use writer_ids::WriterIdentity;
 
 /// Time limit for asking the masters whether a store has another address.
 const ADDRESS_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);

@@ -1,6 +1,6 @@
 //! Lock delegations: ranges of files in which a mount may lock on behalf of its programs.
 
-use crate::chunk::writer::random_writer_ids;
+use crate::chunk::writer_ids::random_writer_ids;
 use crate::masters::unpack;
 use crate::{Client, Error, Result};
 use common::limits::LIST_PAGE_MAX;

@@ -1,6 +1,6 @@
 //! Lets a client take over from a client whose process has ended.
 
-use crate::chunk::writer::random_writer_ids;
+use crate::chunk::writer_ids::random_writer_ids;
 use crate::metadata::length_reports::unix_nanos;
 use crate::{Client, Result};
 use common::fence::WriterIds;
