@@ -1,6 +1,7 @@
 //! Compares the results of two runs, as `cairn bench --json` prints them.
 
 use anyhow::{Context, ensure};
+use ops::units::format_micros;
 use serde::{Deserialize, Serialize};
 use std::io::Read;
 use std::path::Path;
@@ -82,18 +83,17 @@ impl RowComparison {
 
     /// The table cells, in the order of `RowComparison::TITLES`.
     pub fn cells(&self) -> [String; 6] {
-        let texts = |[earlier, now]: [f64; 2]| {
+        let texts = |[earlier, now]: [f64; 2], show: fn(f64) -> String| {
             let change =
                 if earlier > 0.0 { format!("{:+.0} %", 100.0 * (now / earlier - 1.0)) } else { "-".into() };
-            [format!("{earlier:.0}"), format!("{now:.0}"), change]
+            [show(earlier), show(now), change]
         };
-        let [a, b, c] = texts(self.ops_per_s);
-        let [d, e, f] = texts(self.p99_us);
+        let [a, b, c] = texts(self.ops_per_s, |rate: f64| format!("{rate:.0}"));
+        let [d, e, f] = texts(self.p99_us, format_micros);
         [a, b, c, d, e, f]
     }
 
-    pub const TITLES: [&str; 6] =
-        ["op/s before", "op/s now", "change", "p99 us before", "p99 us now", "change"];
+    pub const TITLES: [&str; 6] = ["op/s before", "op/s now", "change", "p99 before", "p99 now", "change"];
 }
 
 /// The footnote below the comparison table.
@@ -140,7 +140,7 @@ mod tests {
         let changes =
             Results::from_json([row("new", 1), row("a", 109), row("a", 100)]).compare_with(&earlier);
         assert_eq!(Vec::from_iter(changes.iter().map(RowComparison::verdict)), ["", "slower"]);
-        assert_eq!(changes[1].cells(), ["200", "100", "-50 %", "10", "10", "+0 %"]);
+        assert_eq!(changes[1].cells(), ["200", "100", "-50 %", "10 µs", "10 µs", "+0 %"]);
     }
 
     #[test]

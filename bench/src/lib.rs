@@ -1,4 +1,4 @@
-//! `cairn bench`: runs loads on a cluster, and compares the results with the limits of the machine in the
+//! `cairn bench`: runs loads on a cluster, and compares the results with a yardstick that is measured in the
 //! same run.
 //!
 //! For larger clusters, the design predicts these limits, with three replicas:
@@ -24,10 +24,12 @@ mod space;
 mod start;
 mod stores;
 mod workloads;
+mod yardstick;
 
 use anyhow::Context;
 pub use ceilings::Ceilings;
-use client::{Client, Config};
+use client::Config;
+use common::units::format_bytes;
 pub use compare::Results;
 pub use erasure::erasure;
 use futures::future::LocalBoxFuture;
@@ -37,10 +39,10 @@ pub use repair::repair;
 pub use s3::S3Job;
 pub use space::space;
 pub use start::{MasterSetup, start};
-use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 pub use stores::stores;
+use yardstick::{ClusterFacts, Yardstick};
 
 /// What to measure. `mib` is the total size of all files, and `bytes` the size of one operation.
 #[derive(Clone, Debug)]
@@ -61,9 +63,27 @@ pub enum Job {
     Meta,
     /// Put, get and list objects through an S3 gateway, and with the client library.
     S3(S3Job),
-    /// All jobs that need no gateway, with their defaults.
-    All,
+    /// All jobs that need no gateway. The streams get `mib`, and random reads and writes a quarter of it.
+    All { mib: u64 },
 }
+
+impl Job {
+    /// The size of the job's large files; `None` if it has none.
+    fn mib(&self) -> Option<u64> {
+        match *self {
+            Job::Put { mib }
+            | Job::Get { mib }
+            | Job::Random { mib, .. }
+            | Job::Mixed { mib, .. }
+            | Job::All { mib } => Some(mib),
+            Job::S3(ref job) => Some(job.mib),
+            Job::Append { .. } | Job::Small { .. } | Job::Meta => None,
+        }
+    }
+}
+
+/// Size of the file with which the disk is measured, after a job without large files.
+const SMALL_LOAD_MIB: u64 = 16;
 
 /// How the results are shown.
 #[derive(Clone, Debug)]
@@ -79,17 +99,18 @@ pub struct OutputOptions {
 }
 
 /// The jobs of `Job::All`.
-fn all_jobs() -> Vec<(Job, LoadPlan)> {
+fn all_jobs(mib: u64) -> Vec<(Job, LoadPlan)> {
+    let quarter = mib.div_ceil(4);
     let closed = |clients| LoadPlan { clients, seconds: 3, rate: None };
     vec![
-        (Job::Put { mib: 1024 }, closed(1)),
-        (Job::Get { mib: 1024 }, closed(1)),
+        (Job::Put { mib }, closed(1)),
+        (Job::Get { mib }, closed(1)),
         (Job::Append { bytes: 4096 }, closed(1)),
         (Job::Append { bytes: 4096 }, closed(64)),
         (Job::Append { bytes: 4096 }, LoadPlan { rate: Some(1000.0), ..closed(16) }),
-        (Job::Random { mib: 256, bytes: 4096 }, closed(1)),
-        (Job::Random { mib: 256, bytes: 4096 }, closed(16)),
-        (Job::Mixed { mib: 256, bytes: 4096 }, LoadPlan { rate: Some(1000.0), ..closed(16) }),
+        (Job::Random { mib: quarter, bytes: 4096 }, closed(1)),
+        (Job::Random { mib: quarter, bytes: 4096 }, closed(16)),
+        (Job::Mixed { mib: quarter, bytes: 4096 }, LoadPlan { rate: Some(1000.0), ..closed(16) }),
         (Job::Small { bytes: 1024 }, closed(16)),
         (Job::Meta, closed(256)),
     ]
@@ -103,13 +124,20 @@ pub fn run(
     show: OutputOptions,
 ) -> LocalBoxFuture<'static, anyhow::Result<()>> {
     Box::pin(async move {
-        let jobs = if let Job::All = job { all_jobs() } else { vec![(job, plan)] };
-        let mut cluster = String::new();
         if let Some(path) = &show.report {
             // Notice a wrong path now, and not after minutes of measuring.
             ops::files::check_writable(path)?;
-            cluster = describe_cluster(&config).await?;
         }
+        let cluster = ClusterFacts::fetch(&config).await?;
+        let load_mib = job.mib().unwrap_or(SMALL_LOAD_MIB);
+        let jobs = if let Job::All { mib } = job {
+            let jobs = all_jobs(mib);
+            announce_size(&jobs, &cluster);
+            jobs
+        } else {
+            vec![(job, plan)]
+        };
+
         let mut rows = vec![];
         for (n, (job, plan)) in jobs.iter().enumerate() {
             if std::io::stderr().is_terminal() {
@@ -117,32 +145,59 @@ pub fn run(
             }
             rows.extend(workloads::run(&config, job, plan).await?);
         }
-        let scratch = show.scratch_dir;
-        let limits = client::task::spawn_blocking(move || limits::measure(&scratch)).await??;
-        report::print(&rows, &limits, show.json);
-        let results = Results::from_json(rows.iter().map(|row| report::row_json(row, &limits)));
+
+        // The JSON output has the limits of this machine for any cluster.
+        let limits = if cluster.is_local || show.json {
+            let scratch = show.scratch_dir;
+            Some(client::task::spawn_blocking(move || limits::measure(&scratch, load_mib)).await??)
+        } else {
+            None
+        };
+        let yardstick = Yardstick::new(cluster, limits);
+        if show.json {
+            report::print_json(&rows, &yardstick, limits.as_ref());
+        } else {
+            report::print(&rows, &yardstick);
+        }
+
+        let results = Results::from_json(rows.iter().map(|row| report::row_json(row, &yardstick)));
         let changes = show.baseline.map(|earlier| results.compare_with(&earlier));
         changes.iter().for_each(|changes| compare::print(changes, show.json));
         if let Some(path) = &show.report {
-            let page =
-                page::Page { cluster: &cluster, rows: &rows, limits: &limits, changes: changes.as_deref() };
+            let page = page::Page { rows: &rows, yardstick: &yardstick, changes: changes.as_deref() };
             std::fs::write(path, page.render()).with_context(|| format!("write {}", path.display()))?;
         }
         Ok(())
     })
 }
 
-/// Summarises the cluster in one line: its id and its numbers of servers, stores and hosts.
-async fn describe_cluster(config: &Config) -> anyhow::Result<String> {
-    let client = Client::connect(config.clone()).await?;
-    let mut stores = client.stores().await?;
-    stores.retain(|store| store.up);
-    let count = |n: usize, what: &str| master::html::text::counted(n as u64, what, &format!("{what}s"));
-    let servers = BTreeSet::from_iter(stores.iter().map(|store| store.server)).len();
-    let hosts = BTreeSet::from_iter(stores.iter().map(|store| store.addr.ip())).len();
-    let masters = count(client.status().await?.masters.len(), "master");
-    let servers = count(servers, "chunkserver");
-    let stores = count(stores.len(), "store");
-    let hosts = count(hosts, "host");
-    Ok(format!("{}: {masters}, {servers} with {stores} on {hosts}", client.cluster_id()))
+/// The total size of the large files that these jobs write.
+fn written_mib(jobs: &[(Job, LoadPlan)]) -> u64 {
+    let mut total = 0;
+    for (job, plan) in jobs {
+        let passes = if matches!(job, Job::Random { .. }) { 2 } else { 1 };
+        total += passes * job.mib().unwrap_or(0).next_multiple_of(u64::from(plan.clients));
+    }
+    total
+}
+
+fn announce_size(jobs: &[(Job, LoadPlan)], cluster: &ClusterFacts) {
+    let bytes = written_mib(jobs) << 20;
+    eprintln!(
+        "The loads store {} of large files in all ({} with {}), and records and small files for some \
+         seconds. Each load deletes its files. `cairn bench all --mib MIB` sets the size of the largest file.",
+        format_bytes(bytes),
+        format_bytes(bytes * u64::from(cluster.replicas)),
+        cluster.replicas_text()
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_loads_follow_the_chosen_size() {
+        assert_eq!([1024, 64].map(|mib| written_mib(&all_jobs(mib))), [3328, 208]);
+    }
 }

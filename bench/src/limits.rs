@@ -12,6 +12,8 @@ use std::time::Instant;
 /// Limits of this machine.
 #[derive(Clone, Copy, Debug)]
 pub struct MachineLimits {
+    /// Size of the file with which the disk was measured.
+    pub file_mib: usize,
     /// Direct sequential write of 1 MiB blocks into a new file, one at a time, MB/s.
     pub write_mbs: f64,
     /// Like `write_mbs`, but overwriting blocks that are already allocated.
@@ -27,15 +29,20 @@ pub struct MachineLimits {
 }
 
 const MIB: usize = 1024 * 1024;
-const FILE_MIB: usize = 1024;
+/// The file holds at least the blocks of the synced writes.
+const FILE_MIB_MIN: u64 = 2;
+const FILE_MIB_MAX: u64 = 1024;
 
-/// Measures the limits with a temporary file in `dir`.
-pub fn measure(dir: &Path) -> anyhow::Result<MachineLimits> {
+/// Measures the limits with a temporary file in `dir`, which is as large as the load, within bounds.
+pub fn measure(dir: &Path, load_mib: u64) -> anyhow::Result<MachineLimits> {
+    let file_mib = load_mib.clamp(FILE_MIB_MIN, FILE_MIB_MAX) as usize;
     let about = || format!("measure the disk at {}", dir.display());
     let scratch = tempfile::Builder::new().prefix("cairn-bench-").tempfile_in(dir).with_context(about)?;
-    let (write_mbs, rewrite_mbs, read_mbs, dsync_us) = measure_disk(scratch.path()).with_context(about)?;
+    let (write_mbs, rewrite_mbs, read_mbs, dsync_us) =
+        measure_disk(scratch.path(), file_mib).with_context(about)?;
     drop(scratch);
     Ok(MachineLimits {
+        file_mib,
         write_mbs,
         rewrite_mbs,
         read_mbs,
@@ -49,7 +56,7 @@ fn mb_per_s(bytes: usize, began: Instant) -> f64 {
     bytes as f64 / began.elapsed().as_secs_f64() / 1e6
 }
 
-fn measure_disk(path: &Path) -> anyhow::Result<(f64, f64, f64, f64)> {
+fn measure_disk(path: &Path, file_mib: usize) -> anyhow::Result<(f64, f64, f64, f64)> {
     let mut memory = vec![0x5au8; MIB + 4096];
     let from = memory.as_ptr().align_offset(4096);
     let block = &mut memory[from..from + MIB];
@@ -60,19 +67,19 @@ fn measure_disk(path: &Path) -> anyhow::Result<(f64, f64, f64, f64)> {
     let file = direct(0)?;
     let pass = || -> anyhow::Result<f64> {
         let began = Instant::now();
-        for i in 0..FILE_MIB {
+        for i in 0..file_mib {
             file.write_all_at(block, (i * MIB) as u64)?;
         }
         file.sync_data()?;
-        Ok(mb_per_s(FILE_MIB * MIB, began))
+        Ok(mb_per_s(file_mib * MIB, began))
     };
     let write = pass()?;
     let rewrite = pass()?;
     let began = Instant::now();
-    for i in 0..FILE_MIB {
+    for i in 0..file_mib {
         file.read_exact_at(block, (i * MIB) as u64)?;
     }
-    let read = mb_per_s(FILE_MIB * MIB, began);
+    let read = mb_per_s(file_mib * MIB, began);
     let sync = direct(libc::O_DSYNC)?;
     let mut times: Vec<f64> = vec![];
     for i in 0..500u64 {

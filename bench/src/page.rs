@@ -2,17 +2,17 @@
 //! each load.
 
 use crate::compare::{RowComparison, footnote};
-use crate::limits::MachineLimits;
 use crate::load::{Row, TIME_SLOT};
 use crate::report::{
-    QUANTILES, STEAL_WARNING_THRESHOLD, cpu_per_gib_text, named_limits, share_text, steal_warning,
-    throughput_text,
+    QUANTILES, STEAL_WARNING_THRESHOLD, cpu_per_gib_text, named_limits, steal_warning, throughput_text,
 };
 use crate::workloads::{DURABLE_WRITE, FIRST_READ, HOT_READ, LARGE_WRITE};
+use crate::yardstick::Yardstick;
 use master::html::chart::{Chart, Line};
-use master::html::text::{number, time, with_commas};
+use master::html::text::{number, time};
 use master::html::{self, definition_list};
 use maud::{Markup, html};
+use ops::units::format_micros;
 
 /// The highest percentile in the charts, as a number of nines: 99.99.
 const PERCENTILE_NINES: u32 = 4;
@@ -27,20 +27,19 @@ const HEADLINE_ROWS: [(&str, &str, &str); HEADLINE_COUNT] = [
 ];
 
 pub(crate) struct Page<'a> {
-    pub cluster: &'a str,
     pub rows: &'a [Row],
-    pub limits: &'a MachineLimits,
+    pub yardstick: &'a Yardstick,
     pub changes: Option<&'a [RowComparison]>,
 }
 
 impl Page<'_> {
     pub fn render(&self) -> String {
         let content = html! {
-            (about(self.cluster))
+            (about(self.yardstick.cluster()))
             section {
-                h2 { "Results beside the limits of this machine" }
+                h2 { "Results" }
                 div.figures { @for (title, row) in self.headline_rows() { (self.headline(title, row)) } }
-                p.note { "The limits were measured in the same run, without Cairn, on the machine and the disk of the client." }
+                p.note { (self.yardstick.note()) }
             }
             @if let Some(changes) = self.changes { (comparison(changes)) }
             @for group in self.rows.chunk_by(|a, b| a.load_name == b.load_name) {
@@ -50,9 +49,8 @@ impl Page<'_> {
                     div.plots { (latency_chart(group)) (throughput_chart(group)) }
                 }
             }
-            section {
-                h2 { "Limits of this machine" }
-                (definition_list(&named_limits(self.limits).map(|(name, value)| (name, with_commas(value.round() as u64)))))
+            @if let Some(limits) = self.yardstick.limits() {
+                section { h2 { "Limits of this machine" } (definition_list(&named_limits(limits))) }
             }
         };
         html::report("Cairn benchmark", &content)
@@ -80,14 +78,14 @@ impl Page<'_> {
     fn headline(&self, title: &str, row: &Row) -> Markup {
         let figure = match row.load_name.split(' ').next() {
             Some("put" | "get") => format!("{} MB/s", number(row.mb_per_s())),
-            Some("append" | "random") => format!("{:.2} ms", row.latency_us(0.5) / 1000.0),
+            Some("append" | "random") => format_micros(row.latency_us(0.5)),
             _ => format!("{} op/s", number(row.ops_per_s())),
         };
         html! {
             div {
                 p { (title) }
                 p.answer { (figure) }
-                @if let Some(share) = share_text(row, self.limits) { p { (share) } }
+                @if let Some(share) = self.yardstick.share(row) { p { (share.text) } }
                 p.note { (row.load_name) }
             }
         }
@@ -95,13 +93,13 @@ impl Page<'_> {
 
     fn table(&self, rows: &[Row]) -> Markup {
         let titles =
-            [&["MB/s", "op/s"][..], &QUANTILES.map(|(title, _)| title), &["CPU s/GiB", "CPU us/op"]].concat();
+            [&["MB/s", "op/s"][..], &QUANTILES.map(|(title, _)| title), &["CPU s/GiB", "CPU/op"]].concat();
         let cells = |row: &Row| {
-            let times = QUANTILES.map(|(_, quantile)| with_commas(row.latency_us(quantile) as u64));
+            let times = QUANTILES.map(|(_, quantile)| format_micros(row.latency_us(quantile)));
             [
                 &[throughput_text(row), number(row.ops_per_s())][..],
                 &times,
-                &[cpu_per_gib_text(row), number(row.cpu_per_op())],
+                &[cpu_per_gib_text(row), format_micros(row.cpu_per_op())],
             ]
             .concat()
         };
@@ -116,7 +114,7 @@ impl Page<'_> {
                 }
             }
             @for row in rows {
-                @if let Some(share) = share_text(row, self.limits) { p.note { (row.name) ": " (share) } }
+                @if let Some(share) = self.yardstick.share(row) { p.note { (row.name) ": " (share.text) } }
                 @if row.cpu_steal > STEAL_WARNING_THRESHOLD { p.note { (row.name) ": " (steal_warning(row.cpu_steal)) } }
             }
         }
@@ -159,13 +157,17 @@ fn comparison(changes: &[RowComparison]) -> Markup {
 
 /// Plots latency by percentile, with 90, 99, 99.9 and 99.99 evenly spaced.
 fn latency_chart(rows: &[Row]) -> Chart {
+    // The axis begins at 1, so fast loads need the smaller unit.
+    let is_fast =
+        rows.iter().any(|row| row.latency_us(0.5) < 1e3) && rows.iter().all(|row| row.latency_us(1.0) < 1e5);
+    let (unit, unit_us) = if is_fast { ("µs", 1.0) } else { ("ms", 1e3) };
     let line = |row: &Row| {
-        let values =
-            (0..=20 * PERCENTILE_NINES).map(|n| Some(row.latency_us(1.0 - 10f64.powf(-f64::from(n) / 20.0))));
+        let values = (0..=20 * PERCENTILE_NINES)
+            .map(|n| Some(row.latency_us(1.0 - 10f64.powf(-f64::from(n) / 20.0)) / unit_us));
         Line { name: row.name.clone(), summary: String::new(), values: values.collect() }
     };
     Chart {
-        title: "Latency in us, by percentile".into(),
+        title: format!("Latency in {unit} by percentile, on a logarithmic axis"),
         lines: rows.iter().map(line).collect(),
         ticks: ["0", "90", "99", "99.9", "99.99"].map(String::from).into(),
         is_logarithmic: true,

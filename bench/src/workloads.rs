@@ -4,10 +4,11 @@ use crate::load::{FinishedOp, LoadPlan, Row, Worker, run_workers};
 use crate::{Config, Job};
 use anyhow::Context;
 use bytes::Bytes;
-use client::{Client, FileWriter, OpenFile, Policy};
+use client::{Client, FileWriter, OpenFile};
 use common::limits::WRITE_BYTES_MAX;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use ops::scratch::ScratchDir;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
@@ -31,25 +32,14 @@ pub(crate) async fn run(config: &Config, job: &Job, plan: &LoadPlan) -> anyhow::
     };
     let root = root.strip_suffix(b"/").unwrap_or(root);
     let dir = [root, format!("/bench-{:08x}", rand::random::<u32>()).as_bytes()].concat();
-    client.mkdir(&dir, false, 0o755).await?;
-    // Files of the benchmark are deleted without the trash, so that they do not push users' files out of it.
-    match client.set_policy(&dir, Policy { trash: Some(false), ..Policy::default() }).await {
-        Err(error) if error.code() == Some(client::Code::NoRight) => {
-            eprintln!("this client may not switch the trash off, so the files go there")
-        }
-        set => drop(set?),
-    }
-    let work = [&dir[..], b"/work"].concat();
-    client.mkdir(&work, false, 0o755).await?;
-    let context = JobContext { config, bench_dir: &dir, dir: &work, plan };
+    let scratch = ScratchDir::create(&client, &dir, "work", 0o755).await?;
+    let context = JobContext { config, scratch: &scratch, plan };
     let shutdown = ops::shutdown::shutdown_signal()?;
     let rows = tokio::select! {
         rows = context.run(job) => rows,
         _ = shutdown => Err(anyhow::anyhow!("interrupted; its files are removed")),
     };
-    for dir in [&work, &dir] {
-        client.unlink(dir, true).await.context("remove the bench directory")?;
-    }
+    scratch.remove().await.context("remove the bench directory")?;
     client.close().await;
     rows
 }
@@ -57,9 +47,7 @@ pub(crate) async fn run(config: &Config, job: &Job, plan: &LoadPlan) -> anyhow::
 /// Where and how a job runs.
 struct JobContext<'a> {
     config: &'a Config,
-    /// The benchmark's directory. All files go into its subdirectory `dir`.
-    bench_dir: &'a [u8],
-    dir: &'a [u8],
+    scratch: &'a ScratchDir,
     plan: &'a LoadPlan,
 }
 
@@ -73,8 +61,8 @@ impl JobContext<'_> {
             Job::Mixed { mib, bytes } => self.mixed_io(mib, bytes).await,
             Job::Small { bytes } => self.small_files(bytes).await,
             Job::Meta => self.metadata_ops().await,
-            Job::S3(ref job) => crate::s3::run(self.config, self.bench_dir, job, self.plan).await,
-            Job::All => unreachable!("taken apart before"),
+            Job::S3(ref job) => crate::s3::run(self.config, self.scratch.home(), job, self.plan).await,
+            Job::All { .. } => unreachable!("taken apart before"),
         }
     }
 
@@ -87,7 +75,7 @@ impl JobContext<'_> {
     }
 
     fn path(&self, client: usize, n: u64) -> Vec<u8> {
-        [self.dir, format!("/{client}-{n}").as_bytes()].concat()
+        [self.scratch.work(), format!("/{client}-{n}").as_bytes()].concat()
     }
 
     /// Each client writes one file. `mib` is their total size.
@@ -142,6 +130,7 @@ impl JobContext<'_> {
 
     /// Creates a file for each client, in which it will read and write. `mib` is their total size.
     async fn create_files(&self, clients: &[Client], mib: u64) -> anyhow::Result<Vec<OpenFile>> {
+        self.scratch.discard_data().await?;
         self.put(mib).await?;
         let mut files = vec![];
         for (n, client) in clients.iter().enumerate() {
@@ -227,6 +216,9 @@ impl JobContext<'_> {
         let mut made = vec![0; clients.len()];
         let mut renamed = vec![0; clients.len()];
         for (kind, op) in phases {
+            if *op == FileOp::Remove && bytes > 0 {
+                self.scratch.discard_data().await?;
+            }
             let at_once = if *op == FileOp::Lookup { LOOKUPS_IN_FLIGHT } else { 1 };
             let done: Vec<_> = clients.iter().map(|_| Arc::new(AtomicU64::new(0))).collect();
             let mut workers = vec![];

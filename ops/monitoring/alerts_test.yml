@@ -65,7 +65,7 @@ tests:
       - eval_time: 3m
         alertname: CairnNoLeader
         exp_alerts:
-          - exp_labels: {severity: critical}
+          - exp_labels: {severity: critical, job: cairn}
             exp_annotations:
               summary: "No master leads, so nothing can be opened or changed"
               description: "More than half of the masters must run and reach each other: `cairn admin status` shows them."
@@ -98,7 +98,7 @@ tests:
       - eval_time: 20m
         alertname: CairnSlowWrites
         exp_alerts:
-          - exp_labels: {severity: warning}
+          - exp_labels: {severity: warning, job: cairn}
             exp_annotations:
               summary: "One in a hundred writes takes 2.8s"
               description: "Compare cairn_store_disk_seconds of the stores: a single slow disk delays all writes to its chunks."
@@ -152,7 +152,7 @@ tests:
       - eval_time: 20m
         alertname: CairnNoS3Gateway
         exp_alerts: &no_gateway
-          - exp_labels: {severity: critical}
+          - exp_labels: {severity: critical, job: cairn}
             exp_annotations:
               summary: "No S3 gateway is ready"
               description: "Start one. If one runs, its /readyz and its log say why it is not ready."
@@ -175,7 +175,114 @@ tests:
       - eval_time: 50m
         alertname: CairnS3Errors
         exp_alerts:
-          - exp_labels: {severity: warning}
+          - exp_labels: {severity: warning, job: cairn}
             exp_annotations:
               summary: "20% of the S3 requests fail"
               description: "The logs of the gateways name the errors, and `cairn admin health` the problems of the cluster."
+
+  # One of two clusters has no leader and no ready gateway.
+  - interval: 1m
+    input_series:
+      - series: 'cairn_master_leader{job="cairn", cluster="main", instance="a"}'
+        values: '1x30'
+      - series: 'cairn_master_leader{job="cairn", cluster="mirror", instance="b"}'
+        values: '0x30'
+      - series: 'cairn_s3_ready{job="cairn", cluster="main", instance="a"}'
+        values: '1x30'
+      - series: 'cairn_s3_ready{job="cairn", cluster="mirror", instance="b"}'
+        values: '0x30'
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="CairnNoLeader", cluster="mirror"}', value: 1}
+          - {labels: '{alertname="CairnNoS3Gateway", cluster="mirror"}', value: 1}
+
+  # One of two clusters is dead.
+  - interval: 1m
+    input_series:
+      - series: 'cairn_master_leader{job="cairn", cluster="main", instance="a"}'
+        values: '1x30'
+      - series: 'up{job="cairn", cluster="main", instance="a"}'
+        values: '1x30'
+      - series: 'up{job="cairn", cluster="mirror", instance="b"}'
+        values: '1x3 0x30'
+      - series: 'cairn_s3_ready{job="cairn", cluster="main", instance="a"}'
+        values: '1x30'
+      - series: 'cairn_s3_ready{job="cairn", cluster="mirror", instance="b"}'
+        values: '1x3 stale'
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="CairnNoLeader", cluster="mirror"}', value: 1}
+          - {labels: '{alertname="CairnNoS3Gateway", cluster="mirror"}', value: 1}
+          - {labels: '{alertname="CairnTargetDown", cluster="mirror"}', value: 1}
+
+  # A busy cluster does not hide the slow and failing requests of a quiet one.
+  - interval: 1m
+    input_series:
+      - series: 'cairn_master_leader{job="cairn", cluster="main", instance="a"}'
+        values: '1x30'
+      - series: 'cairn_store_write_seconds_bucket{job="cairn", cluster="main", instance="a", store="s1", le="0.001"}'
+        values: '0+9000x30'
+      - series: 'cairn_store_write_seconds_bucket{job="cairn", cluster="main", instance="a", store="s1", le="3"}'
+        values: '0+9000x30'
+      - series: 'cairn_store_write_seconds_bucket{job="cairn", cluster="main", instance="a", store="s1", le="+Inf"}'
+        values: '0+9000x30'
+      - series: 'cairn_store_write_seconds_bucket{job="cairn", cluster="mirror", instance="b", store="s1", le="0.001"}'
+        values: '0x30'
+      - series: 'cairn_store_write_seconds_bucket{job="cairn", cluster="mirror", instance="b", store="s1", le="3"}'
+        values: '0+10x30'
+      - series: 'cairn_store_write_seconds_bucket{job="cairn", cluster="mirror", instance="b", store="s1", le="+Inf"}'
+        values: '0+10x30'
+      - series: 'cairn_store_read_seconds_bucket{job="cairn", cluster="main", instance="a", store="s1", le="0.001"}'
+        values: '0+9000x30'
+      - series: 'cairn_store_read_seconds_bucket{job="cairn", cluster="main", instance="a", store="s1", le="3"}'
+        values: '0+9000x30'
+      - series: 'cairn_store_read_seconds_bucket{job="cairn", cluster="main", instance="a", store="s1", le="+Inf"}'
+        values: '0+9000x30'
+      - series: 'cairn_store_read_seconds_bucket{job="cairn", cluster="mirror", instance="b", store="s1", le="0.001"}'
+        values: '0x30'
+      - series: 'cairn_store_read_seconds_bucket{job="cairn", cluster="mirror", instance="b", store="s1", le="3"}'
+        values: '0+10x30'
+      - series: 'cairn_store_read_seconds_bucket{job="cairn", cluster="mirror", instance="b", store="s1", le="+Inf"}'
+        values: '0+10x30'
+      - series: 'cairn_s3_requests_total{job="cairn", cluster="main", instance="a", op="GetObject", status="200"}'
+        values: '0+9000x30'
+      - series: 'cairn_s3_requests_total{job="cairn", cluster="mirror", instance="b", op="GetObject", status="503"}'
+        values: '0+10x30'
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="CairnSlowWrites", cluster="mirror"}', value: 1}
+          - {labels: '{alertname="CairnSlowReads", cluster="mirror"}', value: 1}
+          - {labels: '{alertname="CairnS3Errors", cluster="mirror"}', value: 1}
+
+  # Neither racks nor a label that was added later raise an alert.
+  - interval: 1m
+    input_series:
+      - series: 'cairn_master_leader{job="cairn", cluster="main", instance="a"}'
+        values: '1x30'
+      - series: 'cairn_master_leader{job="cairn", cluster="main", instance="c", rack="r2"}'
+        values: '0x30'
+      - series: 'cairn_s3_ready{job="cairn", instance="a"}'
+        values: '1x3 stale'
+      - series: 'cairn_s3_ready{job="cairn", cluster="main", instance="a"}'
+        values: '_x4 1x30'
+      - series: 'cairn_s3_ready{job="cairn", cluster="main", instance="c", rack="r2"}'
+        values: '0x30'
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+
+  # Nothing is scraped at all.
+  - interval: 1m
+    input_series: []
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="CairnNoLeader"}', value: 1}

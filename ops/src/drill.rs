@@ -552,7 +552,7 @@ async fn run_round(
         cluster.start(name)?;
     }
     let Report { percent_during_fault: during_fault, op_stats, acked, registers, .. } =
-        load.stop().await.context("finish the load")?;
+        load.stop_or_verify(&client).await.context("finish the load")?;
     outcome.count(load::LINEARIZABLE_LABEL, registers.check(cluster.dir())?);
     let client = match drill.kind {
         DrillKind::StoreLost => client,

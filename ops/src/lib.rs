@@ -10,6 +10,8 @@ pub mod hard_disk;
 pub mod linear;
 pub mod net;
 pub mod process;
+pub mod scratch;
 pub mod shell;
 pub mod shutdown;
 pub mod timeline;
+pub mod units;

@@ -42,3 +42,11 @@ fn alerts_and_dashboard_use_only_metrics_that_exist() {
     }
     serde_json::from_str::<serde_json::Value>(&read("ops/monitoring/dashboard.json")).unwrap();
 }
+
+#[test]
+fn each_panel_shows_only_the_chosen_cluster() {
+    for line in read("ops/monitoring/dashboard.json").lines().filter(|line| line.contains("\"expr\": ")) {
+        let metrics = line.matches("cairn_").count() + line.matches("process_").count();
+        assert_eq!(line.matches("$cluster").count(), metrics, "{line}");
+    }
+}

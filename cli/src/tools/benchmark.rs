@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 
 pub fn run(cluster: &Option<String>, args: Bench, json: bool) -> anyhow::Result<()> {
     args.lifetime.end_with_parent()?;
-    let what = args.what.or(args.compare.as_ref().map(|_| BenchCommand::All));
+    let what = args.what.or(args.compare.as_ref().map(|_| BenchCommand::All { mib: BenchCommand::ALL_MIB }));
     let what = what.context("name a load, as in `cairn bench all`; `cairn bench --help` lists them")?;
     ensure!(
         what.job().is_some() || args.compare.is_none(),

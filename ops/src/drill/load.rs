@@ -1,6 +1,7 @@
 //! The load of a drill: clients that append records, write files, create small files and read. It remembers
 //! what was acknowledged, and checks it at the end.
 
+use super::outcome::verdict::DataFinding;
 use super::registers::{REGISTER_PAUSE, REGISTERS, Registers};
 use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
@@ -18,6 +19,8 @@ const REGISTER_USERS: u64 = 6;
 const RECORD_BYTES: usize = 4096;
 /// Operations that take longer than this are logged.
 const SLOW_OP_THRESHOLD: Duration = Duration::from_millis(300);
+/// Time limit for verifying the data of a load that has failed.
+const VERIFY_AFTER_ERROR_TIMEOUT: Duration = Duration::from_secs(60);
 /// Size of the file that is read all the time, in bytes.
 const READ_FILE_BYTES: usize = 4 * WRITE_BYTES_MAX;
 /// Size and rate of the files that are written one after another.
@@ -302,11 +305,40 @@ impl Load {
         }
     }
 
-    pub async fn stop(self) -> anyhow::Result<Report> {
+    /// Ends all clients. Of several errors, a wrong result counts before a failed operation.
+    async fn end_clients(&mut self) -> anyhow::Result<()> {
         self.state.stop.store(true, Ordering::Relaxed);
-        for task in self.tasks {
-            task.await??;
+        let mut first = Ok(());
+        for task in std::mem::take(&mut self.tasks) {
+            match task.await? {
+                Err(error) if !error.is::<client::Error>() => return Err(error),
+                ended => first = first.and(ended),
+            }
         }
+        first
+    }
+
+    /// Like `stop`. If an operation has failed, the data is verified all the same, so that the error says
+    /// whether any was lost.
+    pub async fn stop_or_verify(mut self, client: &Client) -> anyhow::Result<Report> {
+        let Err(error) = self.end_clients().await else { return self.stop().await };
+        if !error.is::<client::Error>() {
+            return Err(error);
+        }
+
+        let acked = self.state.acked.lock().expect("never poisoned").clone();
+        let verified =
+            tokio::time::timeout(VERIFY_AFTER_ERROR_TIMEOUT, verify(client, &self.state.plan, &acked)).await;
+        Err(match verified {
+            Ok(Ok(_)) => error.context(DataFinding::Intact),
+            Ok(Err(damage)) if damage.is::<DataFinding>() => damage.context(format!("{error:#}")),
+            Ok(Err(other)) => error.context(format!("the data could not be read back ({other:#})")),
+            Err(_) => error.context("the data could not be read back in time"),
+        })
+    }
+
+    pub async fn stop(mut self) -> anyhow::Result<Report> {
+        self.end_clients().await?;
         let ended = Instant::now();
         let fault_began = self.state.fault_began.get().copied().unwrap_or(ended);
         let times = [fault_began - self.state.began, ended - fault_began];
@@ -443,6 +475,14 @@ async fn use_registers(client: Client, state: Arc<LoadState>, me: u64) -> anyhow
 
 /// Checks that all acknowledged data exists once and is unchanged. Returns the number of operations.
 pub async fn verify(client: &Client, plan: &LoadPlan, acked: &[AckedOp]) -> anyhow::Result<u64> {
+    read_back(client, plan, acked).await.map_err(|error| {
+        let is_missing = |cause: &client::Error| cause.code() == Some(client::Code::NotFound);
+        let is_damage = error.downcast_ref::<client::Error>().is_none_or(is_missing);
+        if is_damage { error.context(DataFinding::Damaged) } else { error }
+    })
+}
+
+async fn read_back(client: &Client, plan: &LoadPlan, acked: &[AckedOp]) -> anyhow::Result<u64> {
     let log = client.open(&plan.path("log")).await?;
     let put_blocks = plan.puts.blocks;
     ensure!(

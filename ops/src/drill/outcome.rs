@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::ops::Range;
 use std::time::Duration;
-use verdict::Verdict;
+use verdict::{DataFinding, Verdict};
 
 /// The waits of one kind of operation.
 #[derive(Default)]
@@ -51,6 +51,8 @@ pub struct Outcome {
     pub(super) cluster: String,
     /// The verdict and its reason, if the drill has not passed.
     failure: Option<(Verdict, String)>,
+    /// What is known about the data, if the drill has not passed.
+    data: Option<DataFinding>,
     pub(super) timeline: Timeline,
     /// The entries of the masters' event log during the drill.
     pub(super) events: Vec<Event>,
@@ -71,6 +73,7 @@ impl Outcome {
             repeats,
             cluster: "a new one on this machine".into(),
             failure: None,
+            data: None,
             timeline: Timeline::default(),
             events: vec![],
             waits: BTreeMap::new(),
@@ -112,8 +115,9 @@ impl Outcome {
 
     /// Stops recording the timeline, and stores the drill's verdict. `left` follows the text of an error.
     pub(super) fn finish(self, done: anyhow::Result<()>, left: &str) -> Outcome {
+        let data = done.as_ref().err().and_then(|error| error.downcast_ref::<DataFinding>()).copied();
         let failure = done.err().map(|error| (Verdict::of_error(&error), format!("{error:#}{left}")));
-        Outcome { failure, timeline: timeline::end(), ..self }
+        Outcome { failure, data, timeline: timeline::end(), ..self }
     }
 
     /// The outcome of a drill that could not even begin.
@@ -153,6 +157,21 @@ impl Outcome {
             None => ", and no client saw an unexpected error".into(),
         };
         format!("all acknowledged data is there once and unchanged{errors}; {}", self.describe_waits())
+    }
+
+    /// Whether data was lost, in words.
+    pub(super) fn describe_data(&self) -> &'static str {
+        match self.data {
+            Some(DataFinding::Damaged) => "acknowledged data was lost, duplicated or changed",
+            Some(DataFinding::Intact) => {
+                "no data was lost: all acknowledged files and records were read back"
+            }
+            None if self.failure.is_none() => "no data was lost",
+            None if self.timeline.counts().is_empty() && self.verdict() == Verdict::CouldNotRun => {
+                "the drill has not verified any data"
+            }
+            None => "the drill ended before all its checks, so a loss of data is not ruled out",
+        }
     }
 
     fn describe_waits(&self) -> String {
@@ -227,6 +246,10 @@ impl Outcome {
         self.notes.iter().for_each(|note| line(note.clone()));
         let last_line = format!("{}: {}\n", self.verdict().text(), self.reason());
         if self.failure.is_some() {
+            if self.timeline.longest_wait() >= PAUSE_MIN {
+                line(format!("an operation waited for {}", format_seconds(self.timeline.longest_wait())));
+            }
+            line(self.describe_data().into());
             return text + &last_line;
         }
         let errors = if self.drill.errors_allowed() {
@@ -305,6 +328,25 @@ mod tests {
         assert!(cells.iter().any(|cell| cell == "could not run"), "{cells:?}");
         for text in [outcome.text(), report(&[outcome])] {
             assert!(text.contains("could not run: round 0: start cairn-no-such-tool"), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_failed_drill_names_its_longest_wait_and_says_whether_data_was_lost() {
+        let error = || anyhow::anyhow!("append");
+        for (error, expected) in [
+            (error(), "is not ruled out"),
+            (error().context(DataFinding::Intact), "were read back"),
+            (error().context(DataFinding::Damaged), "lost, duplicated or changed"),
+        ] {
+            let outcome = Outcome::new(Drill::named("leader-kill").unwrap(), 1);
+            let mut outcome = outcome.finish(Err(error.context("round 0")), "");
+            outcome.timeline.add_wait("appends", Duration::ZERO, Duration::from_secs(30));
+            assert_eq!(outcome.verdict(), Verdict::Failed);
+            for text in [outcome.text(), report(&[outcome])] {
+                assert!(text.contains(expected) && text.contains("30.0 s"), "{text}");
+                assert!(!text.contains("<h2>Checks"), "{text}");
+            }
         }
     }
 

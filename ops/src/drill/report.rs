@@ -1,15 +1,19 @@
 //! The report of drills as one HTML file.
 
+mod story;
+
 use super::outcome::verdict::Verdict;
-use super::outcome::{Outcome, format_seconds, percentiles_ms};
+use super::outcome::{Outcome, format_seconds};
 use crate::timeline::{MarkKind, PAUSE_MIN, TIME_SLOT};
 use common::problem::ProblemCode;
+use crate::units::format_time;
 use common::wire::health::events::{Event, EventKind};
 use master::html::chart::{Chart, Line, Mark};
-use master::html::text::{time, with_commas};
+use master::html::text::{counted, time};
 use master::html::{self, definition_list};
 use maud::{Markup, html};
 use std::time::Duration;
+use story::{Story, TimelineRow};
 
 /// Maximum number of points in a line of the chart.
 const CHART_POINTS_MAX: usize = 300;
@@ -17,15 +21,8 @@ const CHART_POINTS_MAX: usize = 300;
 const OPS_PER_POINT_MIN: usize = 40;
 /// Maximum number of rows in the table below the timeline.
 const ROWS_MAX: usize = 500;
-
-/// An entry of the timeline: a fault, step, repair, pause or event.
-struct TimelineRow {
-    from: Duration,
-    to: Duration,
-    /// A value of `Mark::kind`, or `event` for a row that the chart omits.
-    kind: &'static str,
-    text: String,
-}
+/// The masters record a problem within this time.
+const EVENT_LAG: Duration = Duration::from_secs(3);
 
 pub fn report(outcomes: &[Outcome]) -> String {
     let title = match outcomes {
@@ -40,7 +37,8 @@ pub fn report(outcomes: &[Outcome]) -> String {
 }
 
 fn drill_section(outcome: &Outcome) -> Markup {
-    let rows = rows(outcome);
+    let story = story_of(outcome);
+    let checks = [outcome.counter_lines(), outcome.notes.clone()].concat();
     let timeline = &outcome.timeline;
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let about = [
@@ -49,6 +47,7 @@ fn drill_section(outcome: &Outcome) -> Markup {
         ("Build", common::version().into()),
         ("Run on", host.trim().into()),
         ("Repeats", outcome.repeats.to_string()),
+        ("Longest wait", wait_text(timeline.longest_wait())),
     ];
     let state = match outcome.verdict() {
         Verdict::Passed => "safe",
@@ -60,37 +59,51 @@ fn drill_section(outcome: &Outcome) -> Markup {
             h2 { (outcome.drill.name) ": " (outcome.drill.description) }
             p.answer { (capitalized(outcome.verdict().text())) }
             p.item { (capitalized(&outcome.reason())) "." }
+            p.item { (capitalized(outcome.describe_data())) "." }
             (definition_list(&about))
         }
         section.timeline {
             h2 { "Timeline" }
-            @if timeline.length() >= TIME_SLOT { (chart(outcome, &rows)) }
-            table.story {
-                @for TimelineRow { from, kind, text, .. } in rows.iter().take(ROWS_MAX) {
-                    tr { td.time.number { (format_seconds(*from)) } td.state { span class=(kind) { (kind) } } td.item { (text) } }
+            @if timeline.length() >= TIME_SLOT { (chart(outcome, &story)) }
+            (rows_table(&story.rows))
+            @if let Some(longest) = story.other_pauses.first() {
+                details {
+                    summary {
+                        (counted(story.other_pauses.len() as u64, "more pause", "more pauses"))
+                        " of up to " (format_seconds(longest.to - longest.from))
+                    }
+                    (rows_table(&story.other_pauses))
                 }
             }
             p.note {
                 "A pause is a time in which an operation waited for " (format_seconds(PAUSE_MIN)) " or more. "
                 "Waits that overlap are one pause, and other operations may complete during it. "
-                "Events are what the masters have recorded; a problem becomes one after a second or two."
-                @if rows.len() > ROWS_MAX { " " (rows.len() - ROWS_MAX) " later rows are left out." }
+                "Events are what the masters have recorded; a problem becomes one after a second or two. "
+                "So a pause is listed behind the failure near it, even if its own time is earlier."
             }
         }
         div.halves {
             @if !outcome.waits.is_empty() { (waits_section(outcome)) }
-            section {
-                h2 { "Checks" }
-                @if outcome.failure().is_some() {
-                    p.item {
-                        "The drill ended early. Only the checks listed here were completed, "
-                        "so it is not known whether other data is intact."
-                    }
-                }
-                ul { @for line in outcome.counter_lines().iter().chain(&outcome.notes) { li.item { (line) } } }
+            @if !checks.is_empty() {
+                section { h2 { "Checks" } ul { @for line in &checks { li.item { (line) } } } }
             }
         }
     }
+}
+
+fn rows_table(rows: &[TimelineRow]) -> Markup {
+    html! {
+        table.story {
+            @for TimelineRow { from, kind, text, .. } in rows.iter().take(ROWS_MAX) {
+                tr { td.time.number { (format_seconds(*from)) } td.state { span class=(kind) { (kind) } } td.item { (text) } }
+            }
+        }
+        @if rows.len() > ROWS_MAX { p.note { (rows.len() - ROWS_MAX) " further rows are left out." } }
+    }
+}
+
+fn wait_text(wait: Duration) -> String {
+    if wait.is_zero() { "–".into() } else { format_time(wait) }
 }
 
 fn capitalized(text: &str) -> String {
@@ -98,7 +111,7 @@ fn capitalized(text: &str) -> String {
     letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
 }
 
-fn rows(outcome: &Outcome) -> Vec<TimelineRow> {
+fn story_of(outcome: &Outcome) -> Story {
     let timeline = &outcome.timeline;
     let marks = timeline.marks().iter().map(|mark| {
         let kind = match mark.kind {
@@ -133,20 +146,22 @@ fn rows(outcome: &Outcome) -> Vec<TimelineRow> {
     let failure = |at: Duration, text: String| TimelineRow { from: at, to: at, kind: "failure", text };
     let standstills = outcome.standstills().iter().map(|still| {
         let length = format_seconds(still.end - still.start);
-        failure(still.start, format!("standstill: no write succeeded for {length}"))
+        let text = format!("standstill: no write succeeded for {length}");
+        TimelineRow { to: still.end, ..failure(still.start, text) }
     });
     let fatal = outcome
         .failure()
         .map(|why| failure(timeline.length(), format!("{}: {why}", outcome.verdict().text())));
-    let mut rows: Vec<TimelineRow> =
-        marks.chain(standstills).chain(pauses).chain(events).chain(fatal).collect();
-    rows.sort_by_key(|row| row.from);
-    rows
+
+    let lag = if timeline.marks().is_empty() { EVENT_LAG } else { Duration::ZERO };
+    let mut story = Story::new(marks.chain(events).collect(), standstills.chain(pauses).collect(), lag);
+    story.rows.extend(fatal);
+    story
 }
 
-fn chart(outcome: &Outcome, rows: &[TimelineRow]) -> Chart {
+fn chart(outcome: &Outcome, story: &Story) -> Chart {
     let counts = outcome.timeline.counts();
-    let marked = || rows.iter().filter(|row| row.kind != "event");
+    let marked = || story.other_pauses.iter().chain(&story.rows).filter(|row| row.kind != "event");
     let last_mark = marked().map(|row| (row.to.as_millis() / TIME_SLOT.as_millis()) as usize + 1);
     let slots = counts.values().map(Vec::len).chain(last_mark).max().unwrap_or(1);
     let operations = counts.values().flatten().map(|count| *count as usize).sum::<usize>().max(1);
@@ -169,12 +184,13 @@ fn chart(outcome: &Outcome, rows: &[TimelineRow]) -> Chart {
     let end = step * points as u32;
     let mark = |TimelineRow { from, to, kind, text }: &TimelineRow| Mark {
         from: from.div_duration_f64(end),
-        to: to.div_duration_f64(end),
+        // A standstill is a line at its beginning, since its pause already covers the period.
+        to: (if *kind == "pause" { to } else { from }).div_duration_f64(end),
         kind,
         tooltip: text.clone(),
     };
     Chart {
-        title: "Operations/s".into(),
+        title: "Operations/s, on a logarithmic axis".into(),
         // Omit kinds with less than one operation per point, which would look like a long pause.
         lines: counts
             .iter()
@@ -196,8 +212,8 @@ fn waits_section(outcome: &Outcome) -> Markup {
                 @for (kind, gaps) in &outcome.waits {
                     tr {
                         td { (kind) }
-                        td.number { @if gaps.longest_before.is_zero() { "–" } @else { (with_commas(gaps.longest_before.as_millis() as u64)) " ms" } }
-                        td.number { (with_commas(percentiles_ms(&gaps.longest_after).2)) " ms" }
+                        td.number { (wait_text(gaps.longest_before)) }
+                        td.number { (wait_text(gaps.longest_after.iter().copied().max().unwrap_or_default())) }
                     }
                 }
             }

@@ -5,10 +5,11 @@ use super::faults::DrillKind;
 use super::load::{self, Load, LoadPlan, PutPattern, Report};
 use super::outcome::{Outcome, format_seconds};
 use super::{Drill, drill};
+use crate::scratch::ScratchDir;
 use crate::shutdown::shutdown_signal;
 use crate::timeline;
 use anyhow::{Context, anyhow};
-use client::{Client, Config, Error, Policy};
+use client::{Client, Config, Error};
 use common::units::printable;
 use common::wire::health::events::{Event, EventQuery};
 use std::convert::Infallible;
@@ -24,6 +25,9 @@ const PUTS: PutPattern = PutPattern { blocks: 1, pause: Duration::from_secs(4) }
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EVENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const STANDSTILL_REPORT_INTERVAL: Duration = Duration::from_secs(30);
+/// After `SHORT_PAUSES_MAX` pauses that are shorter than this, only longer ones are printed.
+const LONG_PAUSE_MIN: Duration = Duration::from_secs(2);
+const SHORT_PAUSES_MAX: u32 = 5;
 
 /// How long the verification waits for servers that are still away.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(600);
@@ -48,15 +52,11 @@ impl WatchDrill<'_> {
         let mut outcome = Outcome::new(&WATCH, 1);
         outcome.cluster = format!("{} with the masters {}", client.cluster_id(), client.masters().join(", "));
         let stopped = shutdown_signal()?;
-        client
-            .mkdir(&home, false, 0o700)
+        let scratch = ScratchDir::create(&client, &home, "load", 0o700)
             .await
             .with_context(|| format!("make its directory {}", printable(&home)))?;
-        if client.set_policy(&home, Policy { trash: Some(false), ..Policy::default() }).await.is_err() {
-            outcome.notes.push("its files go to the trash, since this client may not switch that off".into());
-        }
         let plan = LoadPlan {
-            dir: [&home[..], b"/load"].concat(),
+            dir: scratch.work().to_vec(),
             round: 0,
             puts: PUTS,
             op_interval: OP_INTERVAL,
@@ -68,9 +68,7 @@ impl WatchDrill<'_> {
         let load = match Load::start(self.config.clone(), plan.clone()).await {
             Ok(load) => load,
             Err(error) => {
-                if let Err(left) = remove(&client, &plan.dir, &home).await
-                    && left.code() != Some(client::Code::NotFound)
-                {
+                if let Err(left) = scratch.remove().await {
                     (self.on_progress)("load", &format!("{} could not be removed: {left}", printable(&home)));
                 }
                 return Err(error.context(format!("begin the load in {}", printable(&home))));
@@ -108,7 +106,7 @@ impl WatchDrill<'_> {
         };
         if verified.is_ok() {
             self.report_events(&client, &mut query, &mut events).await;
-            if let Err(error) = remove(&client, &plan.dir, &home).await {
+            if let Err(error) = scratch.remove().await {
                 outcome.notes.push(format!("{place} could not be removed: {error}"));
             }
         }
@@ -119,10 +117,11 @@ impl WatchDrill<'_> {
     async fn report_pauses(&self) -> Infallible {
         let mut reported_until = Duration::ZERO;
         let mut is_paused = false;
+        let mut short_pauses: u32 = 0;
         loop {
             tokio::time::sleep(STALL_POLL_INTERVAL).await;
             let (waiting, ended) = timeline::stalls_and_pauses(reported_until);
-            if !waiting.is_empty() && !is_paused {
+            if !waiting.is_empty() && !is_paused && short_pauses < SHORT_PAUSES_MAX {
                 (self.on_progress)(
                     "pause",
                     &format!("operations wait: {}", Vec::from_iter(waiting.iter().copied()).join(", ")),
@@ -130,12 +129,20 @@ impl WatchDrill<'_> {
             }
             is_paused = !waiting.is_empty();
             for pause in ended.into_iter().filter(|_| !is_paused) {
-                let kinds = Vec::from_iter(pause.kinds).join(", ");
-                (self.on_progress)(
-                    "pause",
-                    &format!("ended after {}: {kinds}", format_seconds(pause.to - pause.from)),
-                );
                 reported_until = pause.to;
+                let length = pause.to - pause.from;
+                let is_short = length < LONG_PAUSE_MIN;
+                if is_short && short_pauses >= SHORT_PAUSES_MAX {
+                    continue;
+                }
+
+                let kinds = Vec::from_iter(pause.kinds).join(", ");
+                (self.on_progress)("pause", &format!("ended after {}: {kinds}", format_seconds(length)));
+                short_pauses += u32::from(is_short);
+                if is_short && short_pauses == SHORT_PAUSES_MAX {
+                    let limit = format_seconds(LONG_PAUSE_MIN);
+                    (self.on_progress)("pause", &format!("further pauses below {limit} are only counted"));
+                }
             }
         }
     }
@@ -214,10 +221,4 @@ impl WatchDrill<'_> {
             tokio::time::sleep(EVENT_POLL_INTERVAL).await;
         }
     }
-}
-
-/// Removes `files` before `home`, because only entries inside `home` bypass the trash.
-async fn remove(client: &Client, files: &[u8], home: &[u8]) -> client::Result<()> {
-    let first = client.unlink(files, true).await;
-    client.unlink(home, true).await.and(first)
 }

@@ -195,7 +195,14 @@ pub enum BenchCommand {
         seconds: u64,
     },
     /// All loads that need a running cluster, and no gateway
-    All,
+    ///
+    /// The loads store a little more than three times --mib in all, times the replication, and records and
+    /// small files for some seconds. Each load deletes its files.
+    All {
+        /// Size of the largest file in MiB; random reads and writes use a quarter of it
+        #[arg(long, default_value_t = BenchCommand::ALL_MIB, value_parser = clap::value_parser!(u64).range(1..=1_048_576))]
+        mib: u64,
+    },
 }
 
 /// A record or small file must fit into a single write.
@@ -307,6 +314,9 @@ impl CeilingOptions {
 }
 
 impl BenchCommand {
+    /// The default size of `bench all`.
+    pub const ALL_MIB: u64 = 1024;
+
     /// The benchmark job and its load parameters. `None` for benchmarks that do not use a running cluster.
     pub fn job(&self) -> Option<(Job, LoadPlan)> {
         let whole = |clients: &u32| LoadPlan { clients: *clients, seconds: 0, rate: None };
@@ -327,7 +337,7 @@ impl BenchCommand {
                 let job = S3Job { mib: *mib, keys: *keys, rounds: *rounds, root };
                 (Job::S3(job), LoadPlan { clients: *clients, seconds: *seconds, rate: None })
             }
-            BenchCommand::All => (Job::All, whole(&1)),
+            BenchCommand::All { mib } => (Job::All { mib: *mib }, whole(&1)),
             BenchCommand::Memory { .. }
             | BenchCommand::Start { .. }
             | BenchCommand::Repair { .. }

@@ -2,6 +2,7 @@
 
 use crate::cannot_run::CannotRun;
 use client::{Code, Error};
+use std::fmt;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -29,6 +30,22 @@ impl Verdict {
             Verdict::Failed => "failed",
             Verdict::CouldNotRun => "could not run",
         }
+    }
+}
+
+/// What a drill that has not passed knows about the acknowledged data, as the context of its error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::drill) enum DataFinding {
+    Intact,
+    Damaged,
+}
+
+impl fmt::Display for DataFinding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            DataFinding::Intact => "the data is intact, but an operation has failed",
+            DataFinding::Damaged => "the data is not as it was acknowledged",
+        })
     }
 }
 
