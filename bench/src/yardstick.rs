@@ -55,7 +55,7 @@ impl ClusterFacts {
         client.close().await;
         Ok(ClusterFacts {
             description,
-            replicas: policy.replication.unwrap_or(3),
+            replicas: policy.replication.unwrap_or(common::limits::REPLICATION_DEFAULT),
             // A socket can only be bound to an address of this machine.
             is_local: hosts.iter().all(|host| UdpSocket::bind((*host, 0)).is_ok()),
             stores: stores.len().max(1) as u64,

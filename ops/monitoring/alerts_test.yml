@@ -286,3 +286,14 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="CairnNoLeader"}', value: 1}
+
+  # In Kubernetes, each server has labels of its own.
+  - interval: 1m
+    input_series:
+      - series: 'cairn_master_leader{job="cairn", instance="a", pod="master-0", container="master"}'
+        values: '1x30'
+      - series: 'up{job="cairn", instance="b", pod="chunkserver-0", container="chunkserver"}'
+        values: '1x30'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CairnNoLeader

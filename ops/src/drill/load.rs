@@ -308,7 +308,7 @@ impl Load {
     /// Ends all clients. Of several errors, a wrong result counts before a failed operation.
     async fn end_clients(&mut self) -> anyhow::Result<()> {
         self.state.stop.store(true, Ordering::Relaxed);
-        let mut first = Ok(());
+        let mut first: anyhow::Result<()> = Ok(());
         for task in std::mem::take(&mut self.tasks) {
             match task.await? {
                 Err(error) if !error.is::<client::Error>() => return Err(error),

@@ -6,6 +6,7 @@ use super::Drill;
 use super::faults::DrillKind;
 use super::load::{ERRORS_LABEL, LINEARIZABLE_LABEL, OpStats};
 use crate::timeline::{self, PAUSE_MIN, Timeline};
+use crate::units::format_time;
 use common::wire::health::events::Event;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -219,14 +220,16 @@ impl Outcome {
         let mut line = |words: String| {
             let _ = writeln!(text, "  {words}");
         };
+        let in_units =
+            |ms: u64| if ms < 1000 { format!("{ms} ms") } else { format_time(Duration::from_millis(ms)) };
         let shown = |times: &[Duration]| match (times.len(), percentiles_ms(times)) {
-            (1, (.., only)) => format!("{only:>6} ms"),
-            (_, (median, _, max)) => format!("{max:>6} ms, median {median} ms"),
+            (1, (.., only)) => format!("{:>9}", in_units(only)),
+            (_, (median, _, max)) => format!("{:>9}, median {}", in_units(max), in_units(median)),
         };
         for (kind, gaps) in &self.waits {
             let mut more = String::new();
             if !gaps.longest_before.is_zero() {
-                more += &format!("; {} ms before the fault", gaps.longest_before.as_millis());
+                more += &format!("; {} before the fault", format_time(gaps.longest_before));
             }
             if let Some([before, after]) = gaps.rates() {
                 more += &format!("; {before:.0}/s before, {after:.0}/s after");

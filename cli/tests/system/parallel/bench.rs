@@ -1,7 +1,8 @@
-//! `cairn bench ceilings`.
+//! `cairn bench`, and the traces that it and other tools leave in a cluster.
 
 use crate::support::cairn;
 use crate::support::needs::{Need, require};
+use crate::support::test_cluster::TestCluster;
 use serde_json::Value;
 use std::process::Command;
 
@@ -37,4 +38,30 @@ fn the_benchmark_of_ceilings_times_stores_lanes_and_a_mount_and_delays_streams()
     );
     assert!(std::fs::read_to_string(&report).unwrap().contains("in shard-0"));
     assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 1, "only the report stays");
+}
+
+#[test]
+fn the_tools_of_a_limited_client_leave_no_refusal_and_no_data_in_the_trash() {
+    let c = TestCluster::smallest();
+    c.ok(&["mkdir", "/t"]);
+    c.done(c.scratch(), &["admin", "client", "add", "tenant", "--path", "/t"]);
+    std::fs::write(c.scratch().join("f"), vec![7u8; 1 << 20]).unwrap();
+    let run = |typed: &str| {
+        let mut command = Command::new(cairn());
+        command.current_dir(c.scratch()).args(["--cluster", "tenant.toml"]).args(typed.split(' '));
+        let out = command.output().unwrap();
+        assert!(out.status.success(), "{typed}: {}", String::from_utf8_lossy(&out.stderr));
+        String::from_utf8(out.stdout).unwrap()
+    };
+
+    run("put f /t/f");
+    run("cp /t/f /t/g");
+    run("drill watch --seconds 1");
+    let said = run("bench put --mib 8");
+    assert!(said.contains("a file of 8 MiB") && said.contains("writes 1 replica"), "{said}");
+
+    let events = String::from_utf8(c.ok(&["admin", "events"])).unwrap();
+    assert!(!events.contains(" refusal "), "{events}");
+    let accounts: Value = serde_json::from_slice(&c.ok(&["--json", "df", "--accounts"])).unwrap();
+    assert_eq!(accounts["trash"], 0, "{accounts}");
 }
