@@ -4,6 +4,7 @@
 
 use crate::limits::MachineLimits;
 use crate::load::Row;
+use crate::workloads::{DURABLE_WRITE, FIRST_READ, HOT_READ, LARGE_WRITE};
 use client::{Client, Config};
 use master::html::text::{counted, number};
 use ops::units::format_micros;
@@ -121,10 +122,10 @@ impl Yardstick {
             return Some(Share { ratio: row.baseline_ratio, text: format!("{ratio:.2} x {of}") });
         }
         let figure = match (row.load_name.split(' ').next()?, row.name.as_str()) {
-            ("put", "write, 1 MiB") => Figure::Put(row.mb_per_s()),
-            ("get", "first read") => Figure::FirstRead(row.mb_per_s()),
-            ("get", "hot read") => Figure::HotRead(row.mb_per_s()),
-            ("append", _) | ("random", "durable write") => Figure::DurableWrite(row.latency_us(0.5)),
+            ("put", LARGE_WRITE) => Figure::Put(row.mb_per_s()),
+            ("get", FIRST_READ) => Figure::FirstRead(row.mb_per_s()),
+            ("get", HOT_READ) => Figure::HotRead(row.mb_per_s()),
+            ("append", _) | ("random", DURABLE_WRITE) => Figure::DurableWrite(row.latency_us(0.5)),
             _ => return None,
         };
         Some(self.compare(figure))

@@ -49,6 +49,9 @@ fn healthy_summary(report: &HealthReport) -> String {
 
 /// Suggests a higher replication factor if the cluster now has enough chunkservers for it.
 async fn replication_hint(client: &Client) -> Option<String> {
+    if crate::support::paths::is_above_own_directory(client, b"/") {
+        return None;
+    }
     let wanted = client.policy(b"/").await.ok()?.replication.unwrap_or(REPLICATION_DEFAULT);
     let stores = client.stores().await.ok()?;
     let servers: BTreeSet<_> = stores.iter().filter(|store| store.up).map(|store| store.server).collect();

@@ -53,6 +53,12 @@ pub fn parent(path: &[u8]) -> &[u8] {
     }
 }
 
+/// Whether `dir` lies above the directory to which the client is limited. Optional checks skip it, since the
+/// masters would refuse the request, and record that as an event.
+pub fn is_above_own_directory(client: &Client, dir: &[u8]) -> bool {
+    client.directory().strip_prefix(&join(dir, b"")[..]).is_some_and(|rest| !rest.is_empty())
+}
+
 /// Runs a command that creates the missing parent directories of `target`, and reports which it created.
 pub async fn report_new_parents<T>(client: &Client, target: &[u8], command: impl Future<Output = T>) -> T {
     let mut missing = vec![];

@@ -25,6 +25,9 @@ pub async fn is_same_dir(client: &Client, local: &Path, path: &[u8]) -> anyhow::
         return Ok(false);
     }
     for _ in 0..ATTEMPTS_MAX {
+        if crate::support::paths::is_above_own_directory(client, path) {
+            return Ok(false);
+        }
         let Ok(attr) = client.lookup(path).await else { return Ok(false) };
         let meta = std::fs::metadata(local).with_context(about)?;
         let has_same_id = match meta.ino() {

@@ -110,6 +110,9 @@ fn without_slash(dir: &[u8]) -> &[u8] {
 }
 
 async fn rules_of(client: &Client, dir: Vec<u8>) -> (Vec<u8>, Vec<LifecycleRule>) {
+    if crate::support::paths::is_above_own_directory(client, &dir) {
+        return (dir, vec![]);
+    }
     let mut rules = client.bucket(without_slash(&dir)).lifecycle().await.unwrap_or_default();
     rules.retain(|rule| rule.is_enabled && rule.expiration.is_some() && rule.filter.tags.is_empty());
     (dir, rules)

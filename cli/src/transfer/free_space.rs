@@ -57,8 +57,9 @@ pub async fn check(client: &Client, to: &[u8], what: &str, size: CopySize) -> an
         return Ok(());
     }
     let above = std::iter::successors(Some(to), |at| (*at != b"/").then(|| parent(at)));
-    // Ignore errors: a client limited to a directory cannot query all ancestors, and `to` may be new.
-    let usages = above.map(|dir| async move { Some((dir, client.usage(dir).await.ok()?)) });
+    let above = Vec::from_iter(above.filter(|dir| !crate::support::paths::is_above_own_directory(client, dir)));
+    // Ignore errors, since `to` may be new.
+    let usages = above.into_iter().map(|dir| async move { Some((dir, client.usage(dir).await.ok()?)) });
     let usages: Vec<(&[u8], Usage)> = futures::future::join_all(usages).await.into_iter().flatten().collect();
     let replaced = usages.first().filter(|(at, _)| *at == to).map_or(0, |(_, usage)| usage.bytes);
     let mut least = u64::MAX;

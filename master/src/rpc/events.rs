@@ -7,7 +7,7 @@ use crate::leader::Leader;
 use crate::server::Master;
 use crate::server::callers::PeerConn;
 use common::wire::access::AccessReply;
-use common::wire::client_master::{MasterChange, MasterReply, MasterRequest};
+use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Mutation};
 use common::wire::health::events::{EventNote, EventQuery};
 use common::{Code, PeerIdentity, Principal, Refusal};
 use master_core::events::{AuditedAction, EventViewer};
@@ -150,13 +150,17 @@ impl Auditor {
 
     /// Records a refusal if the caller lacks a right. Routine probes are left out: commands show more to
     /// administrators than to others, and a host that joins looks for the leader before it has a certificate.
+    /// A copy begins with a clone, which no limited client may make, and then reads and writes the data.
     pub(super) fn on_refusal(&self, caller: &PeerConn, request: Option<&MasterRequest>, why: &Refusal) {
+        let is_clone =
+            matches!(request, Some(MasterRequest::Mutate { mutation: Mutation::BeginClone { .. }, .. }));
         let is_tried = |request| {
             let described = describe(request);
             !described.is_event && matches!(described.needed_right, Need::Certificate | Need::Admin)
         };
         if matches!(why.code, Code::NoRight | Code::CredentialRemoved)
             && !request.is_some_and(is_tried)
+            && !(why.code == Code::NoRight && is_clone)
             && self.refusals.admit(&caller.peer.identity, Instant::now())
         {
             let deed = request.and_then(|request| AuditedAction::of(&self.leader.state(), request));

@@ -9,8 +9,10 @@ spec:
     matchLabels: {cairn/metrics: {{ quote .Release.Name }}}
   podMetricsEndpoints:
     - port: http
-      # The alerts expect this name.
-      relabelings: [{action: replace, targetLabel: job, replacement: cairn}]
+      # The alerts expect these labels.
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: cairn}
+        - {action: replace, targetLabel: cluster, replacement: "{{ .Release.Namespace }}/{{ .Release.Name }}"}
 {{- end }}
 {{- if and (.Values.dashboard).passwordSecret (not .Values.existingSecret) }}
 ---
