@@ -1,5 +1,6 @@
 //! Commands about replicas: repair, drain, and stores declared lost.
 
+use crate::admin::explain::describe_owner;
 use crate::admin::replicas;
 use crate::admin::strips::{self, CodedRepairs};
 use crate::support::failures::refusal;
@@ -48,6 +49,25 @@ impl WaitProgress {
 /// Fetches the replica counts. `None` if the masters are too old to report them.
 async fn fetch_health(client: &Client) -> anyhow::Result<Option<Health>> {
     if client.status().await?.knows(Feature::Health) { Ok(Some(client.health().await?)) } else { Ok(None) }
+}
+
+/// Names the file of each listed chunk that has no live replica.
+async fn show_unreadable_files(client: &Client, items: &[RepairItem], all: bool) -> anyhow::Result<()> {
+    let shown = if all { items.len() } else { LISTED_CHUNKS_MAX };
+    let unreadable: Vec<&RepairItem> = items.iter().take(shown).filter(|item| item.live == 0).collect();
+    if !unreadable.is_empty() {
+        println!("without a live replica:");
+    }
+    for item in unreadable {
+        match client.explain(item.handle).await {
+            Ok(report) => println!("  {}", describe_owner(item.handle, &report)),
+            Err(error) if error.code() == Some(Code::NoSuchChunk) => {
+                println!("  {} has just been deleted.", item.handle);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
 }
 
 /// Number of servers that may hold replicas, now or after their return.
@@ -124,6 +144,9 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
         });
         if !wait || pending_chunks(health.as_ref(), lacking, count) == 0 || in_vain.is_some() {
             show_repairs(health.as_ref(), &items, count, &coded, all, json);
+            if !json {
+                show_unreadable_files(client, &items, all).await?;
+            }
             if let Some(why) = in_vain {
                 anyhow::bail!("waiting does not help: {why}");
             }

@@ -132,8 +132,8 @@ pub enum Admin {
     Top {
         /// Show clients: their requests to masters and stores, and their bytes, as means of the last 6 s
         ///
-        /// The leader counts the requests that it gets. The other figures are what the clients report, which
-        /// earlier builds do not. Short commands with the same credential file and address count as one.
+        /// The leader counts the requests that it gets. The other figures are what the clients report.
+        /// Short commands with the same credential file and address count as one.
         #[arg(long)]
         clients: bool,
         /// Show it once

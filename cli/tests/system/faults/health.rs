@@ -262,6 +262,8 @@ fn health_reports_what_is_wrong_and_what_to_do() {
     let found = problems(&c, |found| found.contains_key("DATA_LOST"));
     assert_eq!(found["DATA_LOST"]["items"], serde_json::json!([single]));
     assert_eq!(found["RACKS_FEW"]["severity"], "warning");
+    let named = format!("is a chunk of {single}.");
+    until("`admin repair` does not name the lost file", || told(&c, &["admin", "repair"]).1.contains(&named));
     c.ok(&["rm", &single]);
     c.ok(&["admin", "empty-trash"]);
     problems(&c, |found| found.keys().eq(["RACKS_FEW", "REPLICAS_FEW"]));

@@ -127,7 +127,7 @@ pub fn clients_page(clients: &Result<Vec<ClientLoad>, String>) -> String {
                     (clients_table(&clients[..clients.len().min(CLIENTS_MAX)]))
                     p.note {
                         "Means of the last " (CLIENT_LOAD_SECONDS) " seconds. Clients report their bytes and their requests to "
-                        "stores themselves; those of earlier builds do not."
+                        "stores themselves."
                         @if clients.len() > CLIENTS_MAX { " " (with_commas((clients.len() - CLIENTS_MAX) as u64)) " less busy ones are left out." }
                     }
                 }
