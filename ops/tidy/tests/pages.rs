@@ -175,8 +175,9 @@ fn plain_words(text: &str) -> Vec<String> {
     let mut shown = parts.next().unwrap().to_owned();
     shown.extend(parts.map(|part| part.find(')').map_or(part, |end| &part[end..])));
 
-    // The bars of a table stay, so that the words of two cells form no phrase.
-    let words = shown.split(|c: char| !c.is_alphanumeric() && !".|".contains(c));
+    // The cells of a table and the columns of an output stay apart, so that their words form no phrase.
+    let shown = shown.replace("    ", " | ");
+    let words = shown.split(|c: char| !c.is_alphanumeric() && !"._|".contains(c));
     words.map(|word| word.trim_matches('.').to_lowercase()).filter(|word| !word.is_empty()).collect()
 }
 
@@ -234,6 +235,8 @@ fn versions_are_told_from_other_numbers() {
         "Linux 6.1.111 or later",
         "0.0.0.0:7000",
         "Signature version 2",
+        "Minor_Versions = 0",
+        "master  version\n     1  0.6.0",
         "| Lifecycle rules | 1,000 |",
     ] {
         assert!(named_versions(text, &[0, 6, 0]).is_empty(), "{text}");
