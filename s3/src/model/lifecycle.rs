@@ -8,7 +8,8 @@ use chrono::{DateTime, SecondsFormat};
 use common::wire::encoded_len;
 use common::wire::objects::KEY_BYTES_MAX;
 use common::wire::objects::lifecycle::{
-    Expiration, LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, LifecycleRule, ObjectFilter, SECONDS_PER_DAY,
+    Expiration, LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, LifecycleRule, ObjectFilter, RuleForm,
+    SECONDS_PER_DAY,
 };
 use std::collections::BTreeSet;
 use std::mem::take;
@@ -27,8 +28,10 @@ fn invalid(message: impl Into<String>) -> Error {
     Kind::InvalidArgument.because(message)
 }
 
-pub fn parse(body: &[u8]) -> Result<Vec<LifecycleRule>> {
+/// Returns the rules, and their forms up to the last unusual one.
+pub fn parse(body: &[u8]) -> Result<(Vec<LifecycleRule>, Vec<RuleForm>)> {
     let mut rules = vec![];
+    let mut forms = vec![];
     let mut ids = BTreeSet::new();
     let mut reader = RuleReader::default();
     for (path, text) in xml::parse_elements_strictly(body, ROOT, ELEMENTS_MAX)? {
@@ -40,9 +43,13 @@ pub fn parse(body: &[u8]) -> Result<Vec<LifecycleRule>> {
             if !text.trim().is_empty() {
                 return Err(in_rule(malformed(format!("it ends with the text {}", quoted(text.trim())))));
             }
-            let rule = take(&mut reader).finish().map_err(in_rule)?;
+            let (rule, form) = take(&mut reader).finish().map_err(in_rule)?;
             if !ids.insert(rule.id.clone()) {
                 return Err(invalid(format!("two rules have the ID {}", quoted(&rule.id))));
+            }
+            if form != RuleForm::default() {
+                forms.resize(rules.len(), RuleForm::default());
+                forms.push(form);
             }
             rules.push(rule);
         } else {
@@ -57,13 +64,14 @@ pub fn parse(body: &[u8]) -> Result<Vec<LifecycleRule>> {
             "a bucket can have 1000 rules, which take 48 KiB in all; use fewer or shorter ones",
         ));
     }
-    Ok(rules)
+    Ok((rules, forms))
 }
 
 /// Collects the elements of one rule, in the order in which they end.
 #[derive(Default)]
 struct RuleReader {
     rule: LifecycleRule,
+    form: RuleForm,
     /// The paths of the elements that may not come again.
     seen: BTreeSet<String>,
     tag_key: Option<String>,
@@ -91,8 +99,12 @@ impl RuleReader {
             ("Filter/Tag/Key", _) if self.tag_key.is_none() => self.tag_key = Some(text),
             ("Filter/Tag/Value", _) if self.tag_value.is_none() => self.tag_value = Some(text),
             ("Filter/Tag", "") => {
-                let tag = self.tag_key.take().zip(self.tag_value.take());
-                rule.filter.tags.push(tag.ok_or_else(|| malformed("a Tag needs a Key and a Value"))?);
+                let key = self.tag_key.take().ok_or_else(|| malformed("a Tag needs a Key"))?;
+                if self.tag_value.is_none() {
+                    self.form.tags_without_value |= tag_bit(rule.filter.tags.len());
+                }
+                // As in S3, a missing value selects only the objects whose tag is empty.
+                rule.filter.tags.push((key, self.tag_value.take().unwrap_or_default()));
             }
             ("Expiration/Days", days) => self.set_expiration(Expiration::AfterDays(parse_days(days)?))?,
             ("Expiration/Date", date) => self.set_expiration(Expiration::From(parse_date(date)?))?,
@@ -122,8 +134,8 @@ impl RuleReader {
         Ok(())
     }
 
-    fn finish(self) -> Result<LifecycleRule> {
-        let RuleReader { mut rule, seen, .. } = self;
+    fn finish(self) -> Result<(LifecycleRule, RuleForm)> {
+        let RuleReader { mut rule, mut form, seen, .. } = self;
         rule.has_bare_prefix = seen.contains("Prefix");
         if !seen.contains("Status") || rule.has_bare_prefix == seen.contains("Filter") {
             return Err(malformed(
@@ -158,8 +170,24 @@ impl RuleReader {
         if rule.id.is_empty() {
             rule.id = format!("{:016x}", rand::random::<u64>());
         }
-        Ok(rule)
+
+        let has_and = seen.contains("Filter/And");
+        form.has_and = (has_and != has_several_conditions(&rule.filter)).then_some(has_and);
+        form.keeps_markers = seen.contains("Expiration/ExpiredObjectDeleteMarker")
+            && !matches!(rule.expiration, Some(Expiration::DeleteMarkers(_)));
+        form.has_empty_expiration = seen.contains("Expiration") && rule.expiration.is_none();
+        Ok((rule, form))
     }
+}
+
+/// The bit of a tag in `RuleForm::tags_without_value`. No valid rule has more tags than there are bits.
+fn tag_bit(index: usize) -> u16 {
+    if index < u16::BITS as usize { 1 << index } else { 0 }
+}
+
+fn has_several_conditions(filter: &ObjectFilter) -> bool {
+    let ObjectFilter { prefix, tags, longer_than, shorter_than } = filter;
+    prefix.iter().len() + tags.len() + longer_than.iter().chain(shorter_than).count() > 1
 }
 
 fn parse_size(text: &str) -> Result<u64> {
@@ -183,29 +211,34 @@ fn parse_date(text: &str) -> Result<i64> {
     })
 }
 
-pub fn to_xml(rules: &[LifecycleRule]) -> Xml {
+pub fn to_xml(rules: &[LifecycleRule], forms: &[RuleForm]) -> Xml {
     let mut xml = Xml::new(ROOT);
-    for rule in rules {
-        xml.element("Rule", |xml| write_rule(xml, rule));
+    for (index, rule) in rules.iter().enumerate() {
+        xml.element("Rule", |xml| write_rule(xml, rule, forms.get(index).copied().unwrap_or_default()));
     }
     xml
 }
 
-fn write_rule(xml: &mut Xml, rule: &LifecycleRule) {
+fn write_rule(xml: &mut Xml, rule: &LifecycleRule, form: RuleForm) {
     let ObjectFilter { prefix, tags, longer_than, shorter_than } = &rule.filter;
     let conditions = |xml: &mut Xml| {
         xml.optional("Prefix", prefix.as_ref());
-        for (key, value) in tags {
-            xml.element("Tag", |xml| _ = xml.text("Key", key).text("Value", value));
+        for (index, (key, value)) in tags.iter().enumerate() {
+            let is_left_out = value.is_empty() && form.tags_without_value & tag_bit(index) != 0;
+            let value = (!is_left_out).then_some(value);
+            xml.element("Tag", |xml| _ = xml.text("Key", key).optional("Value", value));
         }
         xml.optional("ObjectSizeGreaterThan", *longer_than).optional("ObjectSizeLessThan", *shorter_than);
     };
     xml.text("ID", &rule.id);
-    match prefix.iter().len() + tags.len() + longer_than.iter().chain(shorter_than).count() {
-        _ if rule.has_bare_prefix => xml.optional("Prefix", prefix.as_ref()),
-        0 | 1 => xml.element("Filter", conditions),
-        _ => xml.element("Filter", |xml| _ = xml.element("And", conditions)),
-    };
+    if rule.has_bare_prefix {
+        xml.optional("Prefix", prefix.as_ref());
+    } else if form.has_and.unwrap_or_else(|| has_several_conditions(&rule.filter)) {
+        xml.element("Filter", |xml| _ = xml.element("And", conditions));
+    } else {
+        xml.element("Filter", conditions);
+    }
+
     xml.text("Status", if rule.is_enabled { "Enabled" } else { "Disabled" });
     if let Some(expiration) = rule.expiration {
         xml.element("Expiration", |xml| {
@@ -217,9 +250,51 @@ fn write_rule(xml: &mut Xml, rule: &LifecycleRule) {
                 }
                 Expiration::DeleteMarkers(flag) => xml.text("ExpiredObjectDeleteMarker", flag),
             };
+            xml.optional("ExpiredObjectDeleteMarker", form.keeps_markers.then_some(false));
         });
+    } else if form.has_empty_expiration {
+        xml.text("Expiration", "");
     }
     if let Some(days) = rule.upload_days {
         xml.element("AbortIncompleteMultipartUpload", |xml| _ = xml.text("DaysAfterInitiation", days));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_form_of_a_rule_is_written_as_it_was_read() {
+        let conditions = [
+            "<Prefix></Prefix>",
+            "<Tag><Key>z</Key><Value></Value></Tag>",
+            "<Tag><Key>a</Key></Tag>",
+            "<ObjectSizeGreaterThan>0</ObjectSizeGreaterThan>",
+            "<ObjectSizeLessThan>9</ObjectSizeLessThan>",
+        ];
+        let marker = "<ExpiredObjectDeleteMarker>false</ExpiredObjectDeleteMarker>";
+        let both = format!("<Days>1</Days>{marker}");
+        let mut all = String::new();
+        let mut add = |filter: &str, actions: &str| {
+            let id = all.len();
+            all += &format!("<Rule><ID>{id}</ID>{filter}<Status>Enabled</Status>{actions}</Rule>");
+        };
+        for chosen in 0..32_u16 {
+            let inner: String =
+                (0..5_usize).filter(|at| chosen & tag_bit(*at) != 0).map(|at| conditions[at]).collect();
+            for when in ["<Days>1</Days>", "<Date>2030-01-31T00:00:00.000Z</Date>", marker, both.as_str()] {
+                let actions = format!("<Expiration>{when}</Expiration>");
+                add(&format!("<Filter>{inner}</Filter>"), &actions);
+                add(&format!("<Filter><And>{inner}</And></Filter>"), &actions);
+            }
+        }
+        let uploads = "<Expiration></Expiration><AbortIncompleteMultipartUpload>\
+            <DaysAfterInitiation>2</DaysAfterInitiation></AbortIncompleteMultipartUpload>";
+        add("<Prefix>a</Prefix>", uploads);
+
+        let document = Xml::new(ROOT).finish().replace("><", &format!(">{all}<"));
+        let (rules, forms) = parse(document.as_bytes()).unwrap();
+        assert_eq!(to_xml(&rules, &forms).finish(), document);
     }
 }

@@ -81,3 +81,25 @@ pub enum Expiration {
     /// Whether delete markers expire. It has no effect, since only buckets with versions have any.
     DeleteMarkers(bool),
 }
+
+/// How a client of S3 has written its rules. Tools such as Terraform wait until they read the same again.
+/// Nothing here changes what expires.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct LifecycleForm {
+    /// Whether the least size of objects for transitions is to depend on the storage class.
+    pub varies_by_storage_class: bool,
+    /// The form of each rule. Rules beyond the end of this list have the default form.
+    pub rules: Vec<RuleForm>,
+}
+
+/// How a rule differs from its usual XML.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct RuleForm {
+    /// Whether the filter has an `And`. With `None`, it has one if there are several conditions.
+    pub has_and: Option<bool>,
+    /// A bit for each tag, from the lowest on, that is set if its empty value was left out.
+    pub tags_without_value: u16,
+    /// Whether the expiration says that delete markers stay, beside its days or its date.
+    pub keeps_markers: bool,
+    pub has_empty_expiration: bool,
+}

@@ -50,6 +50,34 @@ def test_rules_come_back_through_any_gateway_until_they_are_removed(bucket, twin
         rules_of(bucket)
 
 
+def test_the_form_of_rules_and_their_header_come_back(bucket, twin):
+    size = "TransitionDefaultMinimumObjectSize"
+    usual = rule("usual", Filter={"Prefix": "a"}, Expiration={"Days": 3})
+    single = rule("single", Filter={"And": {"Prefix": "a"}}, Expiration={"Days": 3})
+    marker = rule("marker", Expiration={"Days": 3, "ExpiredObjectDeleteMarker": False})
+    for rules, header in [([single, usual, marker], {size: "varies_by_storage_class"}), ([usual], {})]:
+        put = bucket.put_bucket_lifecycle_configuration(LifecycleConfiguration={"Rules": rules}, **header)
+        got = twin.get_bucket_lifecycle_configuration()
+        assert got["Rules"] == rules
+        assert put[size] == got[size] == header.get(size, "all_storage_classes_128K")
+    with refused(400, "InvalidArgument", "small"):
+        bucket.put_bucket_lifecycle_configuration(LifecycleConfiguration={"Rules": rules}, **{size: "small"})
+
+
+def test_a_tag_without_a_value_selects_only_empty_tags(cluster, bucket):
+    bucket.put("a", Tagging="old=no")
+    bucket.put("b", Tagging="old=")
+    body = (
+        b"<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter><Tag><Key>old</Key></Tag></Filter>"
+        b"<Expiration><Date>2020-01-01T00:00:00Z</Date></Expiration></Rule></LifecycleConfiguration>"
+    )
+    request = Request(cluster.url, cluster.key, "PUT", bucket.path, query={"lifecycle": ""})
+    assert request.send(body).status == 200
+    assert rules_of(bucket)[0]["Filter"] == {"Tag": {"Key": "old"}}
+    until("the expiry", lambda: "b" not in bucket.listing())
+    assert bucket.listing() == ["a"]
+
+
 DAYS = "<Expiration><Days>1</Days></Expiration>"
 
 
@@ -65,7 +93,7 @@ DAYS = "<Expiration><Days>1</Days></Expiration>"
         (f"<Filter><Suffix>.tmp</Suffix></Filter>{DAYS}", 400, "Suffix"),
         (f"<Filter><Prefix>a</Prefix><And><Prefix/></And></Filter>{DAYS}", 400, "repeated"),
         (f"<Prefix>a</Prefix><Filter/>{DAYS}", 400, "either"),
-        (f"<Filter><Tag><Key>a</Key></Tag></Filter>{DAYS}", 400, "Value"),
+        (f"<Filter><Tag><Value>a</Value></Tag></Filter>{DAYS}", 400, "Key"),
         (f"<Filter><ObjectSizeLessThan>-1</ObjectSizeLessThan></Filter>{DAYS}", 400, "-1"),
         ("<Filter/><Expiration><Days>0</Days></Expiration>", 400, "positive"),
         ("<Filter/><Expiration><Date>0001-01-01T00:00:00Z</Date></Expiration>", 400, "after 1970"),
@@ -243,6 +271,7 @@ def test_an_administrator_finds_and_removes_rules(cluster, bucket):
     )
     assert cluster.json("admin", "policy", bucket.path)[0]["lifecycle_rules"] == 1
     cluster.run("admin", "policy", bucket.path, "--inherit")
+    assert f"removed the lifecycle of {bucket.path}" in cluster.run("admin", "events").decode()
     with refused(404, "NoSuchLifecycleConfiguration"):
         rules_of(bucket)
 

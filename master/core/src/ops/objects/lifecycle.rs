@@ -5,18 +5,23 @@ use crate::state::namespace::lifecycle::{Lifecycle, as_mutation, bucket_at};
 use crate::views::keys::{AccessIntent, Bucket, KeyPath};
 use crate::{Answer, ClientScope, Requester, Step, describe_mutation, require, require_rules};
 use common::wire::client_master::MasterReply;
-use common::wire::objects::lifecycle::SetLifecycle;
+use common::wire::objects::lifecycle::{LifecycleForm, SetLifecycle};
 use common::wire::objects::{Deletion, ObjectReply};
 use common::wire::path::entry_path;
 use common::{Code, Feature, FileId};
 
 impl ObjectOps<'_> {
-    pub(crate) fn set_lifecycle(&mut self, by: Option<&ClientScope>, request: &SetLifecycle) -> Answer<()> {
+    pub(crate) fn set_lifecycle(
+        &mut self,
+        by: Option<&ClientScope>,
+        request: &SetLifecycle,
+        form: Option<&LifecycleForm>,
+    ) -> Answer<()> {
         require_rules(self.step.rules, Feature::Lifecycles, "lifecycle rules")?;
         let bucket = self.keys().resolve_bucket(by, &request.bucket)?;
         bucket.permits(AccessIntent::Write, &[], b"")?;
         let directory = self.keys().walk_allowed(&bucket, &[], b"")?[0];
-        self.namespace.put_lifecycle(self.step, directory, request)
+        self.namespace.put_lifecycle(self.step, directory, request, form)
     }
 
     /// Carries out `Command::ExpireObjects`. Returns why each deletion was left out.

@@ -9,7 +9,7 @@ use crate::tree::Tree;
 use crate::{Access, Answer, require};
 use bincode::{Decode, Encode};
 use common::wire::client_master::Mutation;
-use common::wire::objects::lifecycle::{LifecycleRule, SetLifecycle};
+use common::wire::objects::lifecycle::{LifecycleForm, LifecycleRule, SetLifecycle};
 use common::wire::objects::{BucketRef, DeleteObjects, Deletion};
 use common::wire::path::inode_path;
 use common::{ClientNumber, Code, FileId};
@@ -44,45 +44,76 @@ impl Lifecycle {
 /// The rules of each bucket. They are no extended attribute, which the owner of the directory could set on a
 /// mount, and which copies of the directory would get.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Lifecycles(SmallMap<FileId, Lifecycle>);
+pub(crate) struct Lifecycles {
+    buckets: SmallMap<FileId, Lifecycle>,
+    /// How the rules of some of these buckets were written. The encoding of `Lifecycle` has no room for that.
+    forms: SmallMap<FileId, Arc<LifecycleForm>>,
+}
 
 impl Lifecycles {
     pub fn all(&self) -> &SmallMap<FileId, Lifecycle> {
-        &self.0
+        &self.buckets
     }
 
     pub fn restore(&mut self, rows: Vec<(FileId, Lifecycle)>) {
-        self.0.extend(rows);
+        self.buckets.extend(rows);
+    }
+
+    pub fn forms(&self) -> &SmallMap<FileId, Arc<LifecycleForm>> {
+        &self.forms
+    }
+
+    pub fn form_of(&self, bucket: FileId) -> LifecycleForm {
+        self.forms.get(&bucket).cloned().map(Arc::unwrap_or_clone).unwrap_or_default()
+    }
+
+    pub fn restore_forms(&mut self, rows: Vec<(FileId, Arc<LifecycleForm>)>) {
+        self.forms.extend(rows);
     }
 
     /// The rules of a bucket, unless it was deleted or moved away.
     pub fn in_effect(&self, tree: &Tree, bucket: FileId) -> Option<&Lifecycle> {
-        self.0.get(&bucket).filter(|own| tree.inodes()[&bucket].parent == own.parent && tree.is_live(bucket))
+        self.buckets
+            .get(&bucket)
+            .filter(|own| tree.inodes()[&bucket].parent == own.parent && tree.is_live(bucket))
     }
 
-    fn put(&mut self, tree: &Tree, bucket: FileId, lifecycle: Lifecycle) -> Answer<()> {
-        if self.0.len() >= BUCKETS_WITH_LIFECYCLE_MAX && !self.0.contains_key(&bucket) {
-            let unused = self.0.keys().copied().find(|other| self.in_effect(tree, *other).is_none());
+    fn put(
+        &mut self,
+        tree: &Tree,
+        bucket: FileId,
+        lifecycle: Lifecycle,
+        form: Option<&LifecycleForm>,
+    ) -> Answer<()> {
+        if self.buckets.len() >= BUCKETS_WITH_LIFECYCLE_MAX && !self.buckets.contains_key(&bucket) {
+            let unused = self.buckets.keys().copied().find(|other| self.in_effect(tree, *other).is_none());
             let why = format_args!(
                 "{BUCKETS_WITH_LIFECYCLE_MAX} buckets have lifecycle rules; remove those of one"
             );
             require(unused.is_some(), Code::BadArgument, why)?;
             unused.into_iter().for_each(|other| self.remove(other));
         }
-        self.0.insert(bucket, lifecycle);
+        self.buckets.insert(bucket, lifecycle);
+        match form {
+            Some(form) => self.forms.insert(bucket, Arc::new(form.clone())),
+            None => self.forms.remove(&bucket),
+        };
         Ok(())
     }
 
     pub fn remove(&mut self, bucket: FileId) {
-        self.0.remove(&bucket);
+        self.buckets.remove(&bucket);
+        self.forms.remove(&bucket);
     }
 
     /// Disables all rules after a recovery, since users may have removed them since the recovered state.
     /// Returns their buckets.
     pub fn disable_all(&mut self) -> Vec<FileId> {
-        let buckets = Vec::from_iter(self.0.keys().copied());
+        let buckets = Vec::from_iter(self.buckets.keys().copied());
         for bucket in &buckets {
-            Arc::make_mut(&mut self.0[bucket].rules).iter_mut().for_each(|rule| rule.is_enabled = false);
+            Arc::make_mut(&mut self.buckets[bucket].rules)
+                .iter_mut()
+                .for_each(|rule| rule.is_enabled = false);
         }
         buckets
     }
@@ -100,10 +131,14 @@ impl Namespace {
     /// What a client that must keep history has prepared can expire after its removal, and needs the trash
     /// then, too.
     pub(crate) fn before_removal_of(&mut self, access: &Access, client: ClientNumber) {
-        let reached =
-            self.lifecycles.0.keys().copied().filter(|bucket| self.is_keeper_in(access, client, *bucket));
+        let reached = self
+            .lifecycles
+            .buckets
+            .keys()
+            .copied()
+            .filter(|bucket| self.is_keeper_in(access, client, *bucket));
         for bucket in Vec::from_iter(reached) {
-            self.lifecycles.0[&bucket].keeps_history = true;
+            self.lifecycles.buckets[&bucket].keeps_history = true;
         }
     }
 
@@ -113,6 +148,7 @@ impl Namespace {
         step: Step,
         directory: FileId,
         request: &SetLifecycle,
+        form: Option<&LifecycleForm>,
     ) -> Answer<()> {
         if request.rules.is_empty() {
             self.lifecycles.remove(directory);
@@ -125,7 +161,7 @@ impl Namespace {
             uses_trash: request.trash,
             keeps_history: step.keeps_history,
         };
-        self.lifecycles.put(&self.tree, directory, lifecycle)
+        self.lifecycles.put(&self.tree, directory, lifecycle, form)
     }
 }
 
