@@ -44,7 +44,7 @@ pub use common::wire::erasure::{CodedTotals, ErasurePolicy, ErasureReport, Waiti
 pub use common::wire::figures::StoreScrub;
 pub use common::wire::health::stops::{StopAction, StopCost, StopVerdict};
 pub use common::wire::health::{HealthReport, Problem, Severity};
-pub use common::wire::space::{Accounts, AccountsPage, ColdPolicy, QuotaAccounts, TierReport};
+pub use common::wire::space::{Accounts, AccountsPage, ColdPolicy, PolicySetting, QuotaAccounts, TierReport};
 pub use common::{Code, ErasureCode};
 pub use common_net::Credentials;
 pub use config::Config;

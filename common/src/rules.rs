@@ -215,4 +215,8 @@ features! {
     GuardedTransfers = 15,
     /// A clone from a deleted snapshot is refused.
     NoClonesOfDeleted = 15,
+    /// The masters accept `Mutation::SetPolicies`.
+    AtomicPolicies = 15,
+    /// The masters accept `Mutation::SetLifecycleWithForm`.
+    LifecycleForms = 15,
 }

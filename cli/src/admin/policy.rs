@@ -4,7 +4,8 @@ use crate::admin::strips;
 use crate::args::{DAY_MS, ErasureArg};
 use crate::support::output::{format_age, format_bytes, notice, plural, print_json, printable};
 use anyhow::Context;
-use client::{Client, Code, ColdPolicy, ErasurePolicy, ErasureReport, Policy, SpaceLack};
+use client::{Client, Code, ColdPolicy, ErasurePolicy, ErasureReport, Policy, PolicySetting, SpaceLack};
+use common::Feature;
 use common::wire::space::label_allows;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,40 @@ pub struct PolicyChange {
     pub apply_to_existing: bool,
 }
 
+impl PolicyChange {
+    /// The policy for new files that is to be set. An empty one removes that of the directory.
+    fn proposed(&self) -> Option<Policy> {
+        (self.inherit || self.new_files != Policy::default()).then(|| self.new_files.clone())
+    }
+
+    /// The settings to send. The cold label comes first: an erasure code is checked against it, and
+    /// `set_one_by_one` can undo no other setting.
+    async fn settings(&self, client: &Client, dir: &[u8]) -> client::Result<Vec<PolicySetting>> {
+        let mut settings = vec![];
+        if self.cold_label.is_some() || self.inherit {
+            let before_ms = cold_policy(client, dir).await?.map(|before| before.unchanged_ms);
+            let unchanged_ms = self.cold_after_ms.or(before_ms).unwrap_or(COLD_AFTER_DEFAULT_MS);
+            let wanted = self.cold_label.clone().map(|label| ColdPolicy { label, unchanged_ms });
+            if wanted.is_some() || before_ms.is_some() {
+                settings.push(PolicySetting::Cold(wanted));
+            }
+        }
+        settings.extend(self.proposed().map(PolicySetting::NewFiles));
+
+        if self.erasure.is_some() || self.inherit {
+            let before = strips::fetch_report(client, dir).await?.and_then(|report| report.policy);
+            let wanted = self.erasure.map(|erasure| erasure_policy(erasure, self.cold_after_ms, before));
+            if wanted.is_some() || before.is_some() {
+                settings.push(PolicySetting::Erasure(wanted));
+            }
+        }
+        if self.inherit && count_lifecycle_rules(client, dir).await? > 0 {
+            settings.push(PolicySetting::NoLifecycle);
+        }
+        Ok(settings)
+    }
+}
+
 /// The effective settings of a directory.
 struct EffectivePolicy {
     new_files: Policy,
@@ -44,64 +79,44 @@ pub async fn show_or_set(
     change: PolicyChange,
     json: bool,
 ) -> anyhow::Result<()> {
-    let PolicyChange {
-        new_files,
-        erasure,
-        cold_label,
-        cold_after_ms: after_ms,
-        inherit,
-        apply_to_existing: existing,
-    } = change;
     anyhow::ensure!(
-        erasure != Some(ErasureArg::Off) || after_ms.is_none() || cold_label.is_some(),
+        change.erasure != Some(ErasureArg::Off)
+            || change.cold_after_ms.is_none()
+            || change.cold_label.is_some(),
         "`--erasure off` takes effect at once: leave out --after"
     );
-    let changes_files = new_files != Policy::default() || inherit;
-    let is_changed = changes_files || erasure.is_some() || cold_label.is_some();
+    let existing = change.apply_to_existing;
     if existing {
-        check_space(client, dir, changes_files.then(|| new_files.clone())).await?;
+        check_space(client, dir, change.proposed()).await?;
     }
-    let files =
-        if changes_files { client.set_policy(dir, new_files).await? } else { client.policy(dir).await? };
-    let changed = if changes_files { "; only the settings for new files were changed" } else { "" };
-    // Set the cold label first: the masters validate an erasure code against the stores with that label.
-    let mut cold = cold_policy(client, dir).await?;
-    let changed_for_code =
-        if cold_label.is_some() { "; only the label for cold files was changed" } else { "" };
-    if cold_label.is_some() || (inherit && cold.is_some()) {
-        let after_ms = after_ms.or(cold.map(|before| before.unchanged_ms)).unwrap_or(COLD_AFTER_DEFAULT_MS);
-        let set = client
-            .set_cold_policy(dir, cold_label.map(|label| ColdPolicy { label, unchanged_ms: after_ms }))
-            .await;
-        set.with_context(|| format!("set the label for cold files in {}{changed}", printable(dir)))?;
-        cold = cold_policy(client, dir).await?;
-    }
-    let mut report = strips::fetch_report(client, dir).await?;
-    let before = report.as_ref().and_then(|report| report.policy);
-    if erasure.is_some() || (inherit && before.is_some()) {
-        let wanted = erasure.map(|erasure| erasure_policy(erasure, after_ms, before));
-        let set = client.set_erasure(dir, wanted).await;
-        set.with_context(|| format!("set erasure coding for {}{changed_for_code}", printable(dir)))?;
-        report = strips::fetch_report(client, dir).await?;
-    }
-    let mut rule_count = count_lifecycle_rules(client, dir).await?;
-    if inherit && std::mem::take(&mut rule_count) > 0 {
-        let removed = client.bucket(dir).set_lifecycle(vec![]).await;
-        removed.with_context(|| format!("remove the lifecycle rules of {}", printable(dir)))?;
+
+    let wanted = change.settings(client, dir).await?;
+    let is_changed = !wanted.is_empty();
+    if wanted.len() > 1 && client.status().await?.has(Feature::AtomicPolicies) {
+        let set = client.admin().set_policies(dir, wanted).await;
+        set.with_context(|| format!("change the policy of {}", printable(dir)))?;
+    } else {
+        set_one_by_one(client, dir, &wanted).await?;
     }
     if is_changed && !json {
         println!("changed the policy of {}", printable(dir));
     }
-    let cold = cold.filter(|cold| !cold.label.is_empty());
-    let mut settings =
-        EffectivePolicy { new_files: files, erasure: report, cold, rule_count, updated_files: None };
+
+    let mut settings = EffectivePolicy {
+        new_files: client.policy(dir).await?,
+        erasure: strips::fetch_report(client, dir).await?,
+        cold: cold_policy(client, dir).await?.filter(|cold| !cold.label.is_empty()),
+        rule_count: count_lifecycle_rules(client, dir).await?,
+        updated_files: None,
+    };
     if existing {
         let applied = client.apply_policy_to_existing(dir).await.map_err(|error| match error {
             // The general text of this code speaks of a queue.
             client::Error::Refused(refusal) if refusal.code == Code::Busy => anyhow::anyhow!(refusal.about),
             error => error.into(),
         });
-        let what = || format!("give the files below {} their policy", printable(dir));
+        let what =
+            || format!("give the files below {} their policy, which new files already get", printable(dir));
         settings.updated_files = Some(applied.with_context(what)?);
         if settings.new_files.replication == Some(1) {
             notice(format_args!(
@@ -130,6 +145,52 @@ pub async fn show_or_set(
             "the policy is in effect. There is no spare server for {code}, so while a server is down, its strips wait for it, \
              and further chunks wait to be coded. Another server or a shorter code avoids that"
         ));
+    }
+    Ok(())
+}
+
+/// Sends a request for each setting, which masters without `Feature::AtomicPolicies` need. Apart from removals,
+/// a command line has at most a cold label and one other setting. If that is refused, the label is undone.
+async fn set_one_by_one(client: &Client, dir: &[u8], settings: &[PolicySetting]) -> anyhow::Result<()> {
+    if let [cold @ PolicySetting::Cold(_), other] = settings {
+        let before = cold_policy(client, dir).await?;
+        set_one(client, dir, cold).await?;
+        let Err(error) = set_one(client, dir, other).await else { return Ok(()) };
+        if matches!(error.downcast_ref::<client::Error>(), Some(client::Error::Refused(_))) {
+            let undone = restore_cold_policy(client, dir, before).await;
+            undone.with_context(|| {
+                format!("{error:#}; the label for cold files was changed, and not restored")
+            })?;
+        }
+        return Err(error);
+    }
+
+    for setting in settings {
+        set_one(client, dir, setting).await?;
+    }
+    Ok(())
+}
+
+async fn set_one(client: &Client, dir: &[u8], setting: &PolicySetting) -> anyhow::Result<()> {
+    let (what, done) = match setting.clone() {
+        PolicySetting::NewFiles(policy) => return Ok(client.set_policy(dir, policy).await.map(drop)?),
+        PolicySetting::Cold(cold) => {
+            ("set the label for cold files in", client.set_cold_policy(dir, cold).await)
+        }
+        PolicySetting::Erasure(code) => ("set erasure coding for", client.set_erasure(dir, code).await),
+        PolicySetting::NoLifecycle => {
+            ("remove the lifecycle rules of", client.bucket(dir).set_lifecycle(vec![]).await)
+        }
+    };
+    done.with_context(|| format!("{what} {}", printable(dir)))
+}
+
+/// Gives a directory its former cold policy. The masters do not tell whether that was inherited, so the
+/// directory gets one of its own only if its parent's differs.
+async fn restore_cold_policy(client: &Client, dir: &[u8], before: Option<ColdPolicy>) -> client::Result<()> {
+    client.set_cold_policy(dir, None).await?;
+    if cold_policy(client, dir).await? != before {
+        client.set_cold_policy(dir, before).await?;
     }
     Ok(())
 }

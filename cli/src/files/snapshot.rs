@@ -91,11 +91,17 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
                 dir = above;
                 names = vec![name];
             }
-            let (dir, _) = follow_path(&client, &dir).await?;
+            let (dir, attr) = follow_path(&client, &dir).await?;
             if names.is_empty() {
                 let dir = printable(&dir);
                 bail!("name the snapshots of {dir} to delete; `cairn snapshot list` lists them");
             }
+            let mut seen = BTreeSet::new();
+            names.retain(|name| seen.insert(name.clone()));
+            if names.len() > 1 && client.status().await?.has(Feature::Mirrors) {
+                check_deletions(&client.snapshots_of(attr.file).await?, &dir, &names, force)?;
+            }
+
             for name in names {
                 match client.delete_snapshot(&dir, name.as_bytes()).await {
                     Err(error) if force && error.code() == Some(Code::NotForProduction) => {
@@ -108,6 +114,24 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
             Ok(())
         }
     }
+}
+
+/// Fails if one of the snapshots is missing or held, before any other is deleted.
+fn check_deletions(
+    all: &DirectorySnapshots,
+    dir: &[u8],
+    names: &[OsString],
+    force: bool,
+) -> anyhow::Result<()> {
+    for name in names {
+        let holds = &find_snapshot(all, dir, name)?.holds;
+        if !force && !holds.is_empty() {
+            let why = format!("the snapshot {} is held by {}", name.to_string_lossy(), holds.join(", "));
+            let held = common::Refusal::new(Code::NotForProduction, why);
+            return Err(explain_error(held.into(), dir, name.as_bytes()));
+        }
+    }
+    Ok(())
 }
 
 async fn list(client: &Client, dir: Option<OsString>, json: bool) -> anyhow::Result<()> {

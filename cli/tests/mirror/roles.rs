@@ -42,6 +42,10 @@ fn a_rollback_to_a_scheduled_snapshot_keeps_what_it_undoes() {
     run(&c, &format!("snapshot delete /a {diverged} --force"));
     run(&c, &format!("snapshot hold /a {name}"));
     refused(&c, &format!("snapshot delete /a {name}"), "held by keep");
+    run(&c, "snapshot create /a spare");
+    refused(&c, &format!("snapshot delete /a spare {name}"), "held by keep");
+    refused(&c, "snapshot delete /a spare typo", "has no snapshot typo");
+    run(&c, "snapshot delete /a spare spare");
     refused(&c, &format!("snapshot release /a {name} other"), "has no hold other");
     run(&c, &format!("snapshot release /a {name}"));
     run(&c, &format!("snapshot delete /a {name}"));

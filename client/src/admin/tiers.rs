@@ -1,11 +1,11 @@
-//! Cold policies, and the labels of stores.
+//! Cold policies, alone or with other policies, and the labels of stores.
 
 use crate::masters::unpack;
 use crate::support::error::if_supported;
-use crate::{Client, Result};
+use crate::{Admin, Client, Result};
 use common::Feature;
 use common::wire::client_master::{MasterRequest, Mutation};
-use common::wire::space::{ColdPolicy, TierReport};
+use common::wire::space::{ColdPolicy, PolicySetting, TierReport};
 
 impl Client {
     /// Sets the label to which cold files below a directory move. `None` inherits the parent's policy.
@@ -27,5 +27,18 @@ impl Client {
 
     pub(super) async fn wait_for_tiers(&self) -> Result<()> {
         self.wait_for_feature(Feature::Tiers, |what| tracing::info!("waiting for {what}")).await.map(drop)
+    }
+}
+
+impl Admin<'_> {
+    /// Changes up to four settings of a directory, in this order. If one is refused, none takes effect.
+    ///
+    /// # Errors
+    /// `Code::UnknownVersion` if a master is of version 0.5 or earlier.
+    pub async fn set_policies(self, path: &[u8], settings: Vec<PolicySetting>) -> Result<()> {
+        self.client
+            .wait_for_feature(Feature::AtomicPolicies, |what| tracing::info!("waiting for {what}"))
+            .await?;
+        self.client.mutate(Mutation::SetPolicies { path: path.into(), settings }).await.map(drop)
     }
 }

@@ -407,6 +407,9 @@ pub enum MasterRequest {
     /// The host of the master that is asked, and its contact with a majority. Every master answers. Earlier
     /// builds refuse it with `BadBody`.
     Vitals,
+    /// Like `Lifecycle`, with the answer `ObjectReply::LifecycleWithForm`. Earlier builds refuse it with
+    /// `BadBody`.
+    LifecycleWithForm(BucketRef),
 }
 
 impl MasterRequest {

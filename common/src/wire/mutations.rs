@@ -4,7 +4,7 @@ use super::client_master::differences::InodeAttributes;
 use super::client_master::snapshots::SnapshotChange;
 use super::conditions::Conditional;
 use super::delegation::DelegationRequest;
-use super::objects::lifecycle::SetLifecycle;
+use super::objects::lifecycle::{LifecycleForm, SetLifecycle};
 use super::objects::{DeleteObjects, PutObject};
 use super::path::PathBytes;
 use super::reply_types::{FileKind, Quota};
@@ -409,6 +409,12 @@ pub enum Mutation {
     },
     /// Masters accept it with `Feature::Lifecycles`.
     SetLifecycle(SetLifecycle),
+    /// Changes settings of a directory in this order: all, or none. Masters accept it with
+    /// `Feature::AtomicPolicies`.
+    SetPolicies { path: PathBytes, settings: Vec<super::space::PolicySetting> },
+    /// Like `SetLifecycle`, and keeps how the rules were written. Masters accept it with
+    /// `Feature::LifecycleForms`.
+    SetLifecycleWithForm(SetLifecycle, Box<LifecycleForm>),
 }
 
 /// A change that can remove a name of another user's file.

@@ -301,6 +301,7 @@ pub enum ObjectReply {
     /// Directories with uploads. The last page is empty.
     Buckets(Vec<FileId>),
     Lifecycle(Vec<lifecycle::LifecycleRule>),
+    LifecycleWithForm(Vec<lifecycle::LifecycleRule>, lifecycle::LifecycleForm),
 }
 
 /// An S3 key, as gateways get it.

@@ -1,6 +1,9 @@
 //! Space accounting and storage tiers: reports and policies for administrators.
 
-use super::client_master::Policy;
+use super::client_master::{Mutation, Policy};
+use super::erasure::ErasurePolicy;
+use super::objects::BucketRef;
+use super::objects::lifecycle::SetLifecycle;
 use super::path::PathBytes;
 use super::reply_types::{Quota, Usage};
 use crate::{FileId, ServerId, StoreId};
@@ -51,6 +54,38 @@ pub struct SizedEntry {
     pub is_directory: bool,
     /// The entry's size, including everything below it.
     pub usage: Usage,
+}
+
+/// Maximum number of settings in one `Mutation::SetPolicies`.
+pub const POLICY_SETTINGS_MAX: usize = 4;
+
+/// One of the settings of a directory that can be changed together.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum PolicySetting {
+    /// Changes the fields that are set. With an empty policy, the directory inherits its parent's.
+    NewFiles(Policy),
+    /// With `None`, the directory inherits its parent's cold policy.
+    Cold(Option<ColdPolicy>),
+    /// With `None`, the directory inherits its parent's erasure policy.
+    Erasure(Option<ErasurePolicy>),
+    /// Removes the lifecycle rules.
+    NoLifecycle,
+}
+
+impl PolicySetting {
+    /// The change of only this setting, which defines its checks, its effect and its event.
+    pub fn mutation(&self, path: &[u8]) -> Mutation {
+        let path = path.to_vec();
+        match self.clone() {
+            PolicySetting::NewFiles(policy) => Mutation::SetPolicy { path, policy },
+            PolicySetting::Cold(policy) => Mutation::SetColdPolicy { path, policy },
+            PolicySetting::Erasure(policy) => Mutation::SetErasure { path, policy },
+            PolicySetting::NoLifecycle => {
+                let bucket = BucketRef { path, s3_key: None };
+                Mutation::SetLifecycle(SetLifecycle { bucket, rules: vec![], trash: false })
+            }
+        }
+    }
 }
 
 /// Maximum number of files in one `Mutation::AdoptPolicy`.

@@ -50,6 +50,7 @@ fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         )
         | MasterReply::Object(ObjectReply::Put(_) | ObjectReply::Deleted(_) | ObjectReply::Page(_))
         | MasterReply::Object(ObjectReply::Buckets(_) | ObjectReply::Lifecycle(_))
+        | MasterReply::Object(ObjectReply::LifecycleWithForm(..))
         | MasterReply::Time(_)
         | MasterReply::Done
         | MasterReply::Attr(_)

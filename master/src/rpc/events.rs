@@ -48,6 +48,8 @@ impl RecentRefusals {
 /// The event of a request that is about to be carried out.
 pub(super) struct PendingEvent {
     note: EventNote,
+    /// The events of the other settings, if the request changes several.
+    further_notes: Vec<EventNote>,
     path: Option<Vec<u8>>,
     /// Whether the event is part of the mutation's log entry. Otherwise it gets a separate entry afterwards.
     shares_log_entry: bool,
@@ -58,10 +60,10 @@ pub(super) struct PendingEvent {
 impl PendingEvent {
     /// Wraps `change` with the event, if both go into one log entry.
     pub fn wrap(&self, change: Command) -> Command {
-        let note = self.note.clone();
-        let path = self.path.clone();
         if self.shares_log_entry {
-            Command::Event(Box::new(NewEvent { note, path, change: Some(change) }))
+            std::iter::once(&self.note).chain(&self.further_notes).cloned().fold(change, |change, note| {
+                Command::Event(Box::new(NewEvent { note, path: self.path.clone(), change: Some(change) }))
+            })
         } else {
             change
         }
@@ -122,8 +124,14 @@ impl Auditor {
 
         let is_in_change = matches!(request, MasterRequest::Mutate { .. }) && self.master.keeps_events();
         let last_event = self.leader.state().journal().events().last_number();
+        let settings = AuditedAction::of_settings(&self.leader.state(), request);
         Some(PendingEvent {
             note: self.with_actor(caller, deed.done_note()),
+            further_notes: settings
+                .iter()
+                .skip(1)
+                .map(|it| self.with_actor(caller, it.done_note()))
+                .collect(),
             path: deed.path(),
             shares_log_entry: is_in_change,
             last_event,

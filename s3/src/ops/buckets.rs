@@ -5,10 +5,10 @@ use super::{OpContext, list, uploads};
 use crate::body::RawBody;
 use crate::body::checksum::DeclaredDigests;
 use crate::http::answer::Answer;
-use crate::http::error::{Error, Kind, Result, not_implemented};
+use crate::http::error::{Error, Kind, Result};
 use crate::http::request::{check_new_bucket, is_bucket_name};
 use crate::http::time;
-use crate::http::xml::{Xml, parse_elements};
+use crate::http::xml::Xml;
 use crate::model::metadata::Xattr;
 use client::Code;
 use client::objects::{Condition, Content, Deletion, Listed, Put};
@@ -65,13 +65,8 @@ pub async fn head(call: OpContext) -> Result<Answer> {
 }
 
 pub async fn create(call: OpContext, body: &mut RawBody) -> Result<Answer> {
-    // The region in the body is ignored. Tags are refused, since a read would not return them.
-    let (document, _memory) = call.read_xml(body, DeclaredDigests::of(&call.head)?).await?;
-    let elements = parse_elements(&document, "CreateBucketConfiguration");
-    if elements.is_ok_and(|all| all.iter().any(|(path, _)| path == "Tags/Tag")) {
-        return Err(not_implemented("tags of buckets; create the bucket without them"));
-    }
-
+    // The body only names a region, which is ignored.
+    call.read_xml(body, DeclaredDigests::of(&call.head)?).await?;
     let name = &call.target.bucket;
     let exists = || Kind::BucketAlreadyOwnedByYou.because(format!("the bucket {name:?} exists"));
     // Check first: an S3 key limited to a subdirectory may not create the bucket, but should learn that it

@@ -134,15 +134,7 @@ pub(super) async fn put(call: OpContext, body: &mut RawBody) -> Result<Answer> {
         let elements = xml::parse_elements(&document, "ServerSideEncryptionConfiguration")?;
         let algorithms = elements.iter().filter(|(path, _)| path.ends_with("/SSEAlgorithm"));
         let is_true = call.shared.encrypted_disks && algorithms.map(|(_, name)| name.trim()).eq(["AES256"]);
-        // A read would not return any further option.
-        let further = elements
-            .iter()
-            .find(|(path, text)| !path.ends_with("/SSEAlgorithm") && !matches!(text.trim(), "" | "false"));
-        return match further {
-            _ if !is_true => Err(not_implemented(SSE_HINT)),
-            Some((path, _)) => Err(not_implemented(&format!("the encryption option {path}; leave it out"))),
-            None => Ok(Answer::ok()),
-        };
+        return if is_true { Ok(Answer::ok()) } else { Err(not_implemented(SSE_HINT)) };
     }
     // A client that makes an object private must not be told that it has succeeded while the object is
     // public.

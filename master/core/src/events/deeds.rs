@@ -8,6 +8,7 @@ use common::wire::client_master::{MasterChange, MasterRequest, Mutation, Policy,
 use common::wire::erasure::ErasurePolicy;
 use common::wire::health::events::{EventKind, EventNote, MAINTENANCE_EVENT};
 use common::wire::objects::lifecycle::SetLifecycle;
+use common::wire::space::POLICY_SETTINGS_MAX;
 use common::{FileId, Principal, Refusal};
 use std::fmt::Display;
 
@@ -101,6 +102,9 @@ impl AuditedAction {
         }
 
         let action = match request {
+            MasterRequest::Mutate { mutation: Mutation::SetPolicies { .. }, .. } => {
+                AuditedAction::of_settings(state, request).into_iter().next()
+            }
             MasterRequest::Mutate { mutation: Mutation::ManageSnapshots { path, change }, .. } => {
                 // Clients name the directory by its id, which means little to a reader.
                 let named = state
@@ -112,7 +116,8 @@ impl AuditedAction {
                 snapshots_action(named.as_ref().unwrap_or(path), change)
             }
             MasterRequest::Mutate { mutation, .. }
-                if let Mutation::SetLifecycle(set) = mutation.unconditional() =>
+                if let Mutation::SetLifecycle(set) | Mutation::SetLifecycleWithForm(set, _) =
+                    mutation.unconditional() =>
             {
                 Some(lifecycle_action(state, set))
             }
@@ -135,6 +140,18 @@ impl AuditedAction {
         let is_about_access =
             matches!(described.needed_right, Need::ChangeMembers | Need::Join | Need::Server);
         Some(if is_about_access { AuditedAction { kind: EventKind::Access, ..action } } else { action })
+    }
+
+    /// Describes each setting of a `Mutation::SetPolicies`, of which `of` describes only the first.
+    pub fn of_settings(state: &Metadata, request: &MasterRequest) -> Vec<AuditedAction> {
+        let MasterRequest::Mutate { request, lowest, mutation: Mutation::SetPolicies { path, settings } } =
+            request
+        else {
+            return vec![];
+        };
+        let alone = |mutation| MasterRequest::Mutate { request: *request, lowest: *lowest, mutation };
+        let settings = settings.iter().take(POLICY_SETTINGS_MAX);
+        settings.filter_map(|setting| AuditedAction::of(state, &alone(setting.mutation(path)))).collect()
     }
 
     pub fn path(&self) -> Option<Vec<u8>> {

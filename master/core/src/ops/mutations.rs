@@ -46,12 +46,13 @@ impl Mutations<'_> {
         by: Option<&ClientScope>,
     ) -> MasterReply {
         let change = describe_mutation(mutation);
-        // A change can be refused after it has created missing directories, so keep a clone for the rollback.
-        // Clone only in that case: while a clone exists, each write must copy shared nodes.
+        // A change can be refused after it has created missing directories or done its first steps, so keep
+        // a clone for the rollback. Clone only then: while a clone exists, each write must copy shared nodes.
         let undoes = self.step.has(Feature::RefusalsChangeNothing)
             && change.paths.iter().any(|used| self.namespace.makes_parents(used));
         let moves_links = self.namespace.may_move_links(self.step, mutation, &change);
-        let before = (undoes || moves_links)
+        let has_steps = matches!(mutation, Mutation::SetPolicies { .. });
+        let before = (undoes || moves_links || has_steps)
             .then(|| Savepoint::of(self.namespace, self.storage, self.history, self.sharing));
 
         let answer = change.refuse_in_snapshot().and_then(|()| {
@@ -196,6 +197,13 @@ impl Mutations<'_> {
             Mutation::SetPolicy { path, policy } => {
                 self.namespace.set_policy(self.step, self.storage, path, policy)
             }
+            Mutation::SetPolicies { path, settings } => {
+                require_rules(self.step.rules, Feature::AtomicPolicies, "several settings at once")?;
+                for setting in settings {
+                    self.try_mutate(entry, &setting.mutation(path), by)?;
+                }
+                Ok(MasterReply::Done)
+            }
             Mutation::SetColdPolicy { path, policy } => {
                 self.namespace.set_cold_policy(self.step, self.storage, path, policy.as_ref())
             }
@@ -256,7 +264,11 @@ impl Mutations<'_> {
                 self.object_ops().delete_objects(by, request, now)?,
             ))),
             Mutation::SetLifecycle(request) => {
-                self.object_ops().set_lifecycle(by, request).map(|()| MasterReply::Done)
+                self.object_ops().set_lifecycle(by, request, None).map(|()| MasterReply::Done)
+            }
+            Mutation::SetLifecycleWithForm(request, form) => {
+                require_rules(self.step.rules, Feature::LifecycleForms, "the form of lifecycle rules")?;
+                self.object_ops().set_lifecycle(by, request, Some(&**form)).map(|()| MasterReply::Done)
             }
             Mutation::BeginWrite { file, mtime_ns } => {
                 self.write_ops().begin_write(*file, *mtime_ns, sender, now);

@@ -170,6 +170,7 @@ pub struct NewEvent {
     pub path: Option<Vec<u8>>,
     /// The `Mutate` or `MutateFor` that the event describes. The event is only recorded if this entry applies
     /// the change, so no crash separates the two, and a retry adds no second event.
+    /// `Mutation::SetPolicies` is wrapped once for each setting, and the innermost event is recorded first.
     pub change: Option<Command>,
 }
 
@@ -321,7 +322,7 @@ impl Command {
     /// The change that an `Event` wraps, or else this command.
     pub fn without_event(&self) -> &Command {
         match self {
-            Command::Event(event) => event.change.as_ref().unwrap_or(self),
+            Command::Event(event) => event.change.as_ref().map_or(self, Command::without_event),
             _ => self,
         }
     }

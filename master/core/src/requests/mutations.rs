@@ -18,6 +18,7 @@ use common::wire::delegation::{ChangeKind, DelegationRequest};
 use common::wire::encoded_len;
 use common::wire::objects::lifecycle::{LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, SetLifecycle};
 use common::wire::objects::{DELETIONS_MAX, Deletion, KEY_BYTES_MAX, LEFT_OUT_MAX, Source};
+use common::wire::space::POLICY_SETTINGS_MAX;
 use common::{Feature, FileId};
 
 /// A change that limited clients may not send.
@@ -51,6 +52,19 @@ fn unlink(path: &[u8], how: PathUse) -> Description<'_> {
     for_writers().path(path, how).also_on_full_disk().without_target()
 }
 
+fn set_lifecycle(request: &SetLifecycle) -> Description<'_> {
+    let SetLifecycle { bucket, rules, .. } = request;
+    let is_large = rules.len() > LIFECYCLE_RULES_MAX || encoded_len(rules) > LIFECYCLE_BYTES_MAX;
+    let any = for_writers()
+        .requires(Feature::Lifecycles)
+        .event(true)
+        .max_len(&bucket.path, PATH_BYTES_MAX)
+        .invalid_if(is_large, "at most 1000 rules with 48 KiB")
+        .limited(Confinement::Mutation(limit_object_change))
+        .conflicts(|conflicts, _| conflicts.conflict_of_keys(bucket, [(vec![], PathUse::LooksUp)]));
+    if rules.is_empty() { any.also_on_full_disk() } else { any }
+}
+
 pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
     match mutation {
         Mutation::Conditional(Conditional { condition, change }) => {
@@ -62,6 +76,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                     Mutation::PutObject(_)
                         | Mutation::DeleteObjects(_)
                         | Mutation::SetLifecycle(_)
+                        | Mutation::SetLifecycleWithForm(..)
                         | Mutation::Publish { .. }
                         | Mutation::Rename { .. }
                         | Mutation::Replace { .. }
@@ -176,19 +191,10 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 })
                 .invalidates(|places| places.add_keys(&request.bucket, keys_of_deletions(request)))
         }
-        Mutation::SetLifecycle(SetLifecycle { bucket, rules, .. }) => {
-            let is_large = rules.len() > LIFECYCLE_RULES_MAX || encoded_len(rules) > LIFECYCLE_BYTES_MAX;
-            let any = for_writers()
-                .requires(Feature::Lifecycles)
-                .event(true)
-                .max_len(&bucket.path, PATH_BYTES_MAX)
-                .invalid_if(is_large, "at most 1000 rules with 48 KiB")
-                .limited(Confinement::Mutation(limit_object_change))
-                .conflicts(|conflicts, _| {
-                    conflicts.conflict_of_keys(bucket, [UsedKey { names: vec![], how: PathUse::LooksUp }])
-                });
-            if rules.is_empty() { any.also_on_full_disk() } else { any }
-        }
+        Mutation::SetLifecycle(request) => set_lifecycle(request),
+        Mutation::SetLifecycleWithForm(request, form) => set_lifecycle(request)
+            .requires(Feature::LifecycleForms)
+            .invalid_if(form.rules.len() > request.rules.len(), "at most one form for each rule"),
 
         // The data of files. The chunks that `Empty` and `Punch` name only count if they belong to the file.
         Mutation::AddChunk { file, near, .. } => {
@@ -314,6 +320,17 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
         // for writing.
         Mutation::SetPolicy { path, .. } | Mutation::SetQuota { path, .. } => {
             not_for_limited(Need::Admin).path(path, PathUse::ReadsTree)
+        }
+        Mutation::SetPolicies { path, settings } => {
+            let mut all = not_for_limited(Need::Admin)
+                .requires(Feature::AtomicPolicies)
+                .path(path, PathUse::ReadsTree)
+                .invalid_if(!(1..=POLICY_SETTINGS_MAX).contains(&settings.len()), "1 to 4 settings");
+            for single in settings.iter().take(POLICY_SETTINGS_MAX).map(|setting| setting.mutation(path)) {
+                let flaw = describe_mutation(&single).validation_error;
+                all.validation_error = all.validation_error.or(flaw);
+            }
+            all
         }
         Mutation::SetErasure { path, .. } => {
             not_for_limited(Need::Admin).requires(Feature::Erasure).path(path, PathUse::ReadsDirectory)

@@ -72,7 +72,9 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
                 .limited(Confinement::Request(limit_object_request))
                 .conflicts(|conflicts, _| conflicts.conflict_of_listing(request))
         }
-        MasterRequest::BucketsWithUploads { .. } | MasterRequest::Lifecycle(_) => {
+        MasterRequest::BucketsWithUploads { .. }
+        | MasterRequest::Lifecycle(_)
+        | MasterRequest::LifecycleWithForm(_) => {
             for_readers(State).limited(Confinement::Request(limit_object_request))
         }
         MasterRequest::StatObject(request) => {

@@ -27,6 +27,7 @@ use common::wire::erasure::ErasurePolicy;
 use common::wire::figures::MinuteLoad;
 use common::wire::frame::Kind;
 use common::wire::objects::ContentTag;
+use common::wire::objects::lifecycle::LifecycleForm;
 use common::wire::space::ColdPolicy;
 use common::wire::{encoded_len, from_slice, to_vec};
 use common::{
@@ -267,6 +268,8 @@ pub(crate) enum Part {
     DirectoryPlans(Vec<(FileId, DirectoryPlan)>),
     /// Empty before `Feature::Lifecycles`.
     Lifecycles(Vec<(FileId, Lifecycle)>),
+    /// Empty before `Feature::LifecycleForms`.
+    LifecycleForms(Vec<(FileId, Arc<LifecycleForm>)>),
 }
 
 pub(crate) fn rows_of<'a, K: Clone + 'a, V: 'a>(

@@ -10,8 +10,9 @@ use crate::tree::uploads::is_uploads;
 use crate::tree::{refuse, route};
 use crate::{Access, Answer, ClientScope, History, Namespace, ROOT, Step, Trees};
 use common::wire::access::Rights;
-use common::wire::client_master::{MasterReply, SNAPSHOT_DIR};
-use common::wire::objects::{BucketRef, ObjectReply, UPLOADS, names_of_key};
+use common::wire::client_master::SNAPSHOT_DIR;
+use common::wire::objects::lifecycle::{LifecycleForm, LifecycleRule};
+use common::wire::objects::{BucketRef, UPLOADS, names_of_key};
 use common::wire::path::Route;
 use common::{ClientNumber, Code, FileId, Refusal};
 
@@ -224,9 +225,13 @@ impl<'s> Keys<'s> {
         paths.flat_map(|inodes| inodes.into_iter().rev().take(2)).collect()
     }
 
-    /// Answers `MasterRequest::Lifecycle`. The rules of a bucket that was moved away are shown as disabled,
+    /// The lifecycle rules and their form. The rules of a bucket that was moved away are shown as disabled,
     /// so that they can be found and removed before it is moved back.
-    pub(crate) fn lifecycle_of(self, by: Option<&ClientScope>, bucket: &BucketRef) -> Answer<MasterReply> {
+    pub(crate) fn lifecycle_of(
+        self,
+        by: Option<&ClientScope>,
+        bucket: &BucketRef,
+    ) -> Answer<(Vec<LifecycleRule>, LifecycleForm)> {
         let bucket = self.resolve_bucket(by, bucket)?;
         let directory = self.visible_directory(&bucket)?;
         let mut rules = match self.namespace.lifecycles().all().get(&directory) {
@@ -237,7 +242,7 @@ impl<'s> Keys<'s> {
         if self.namespace.lifecycles().in_effect(self.namespace.tree(), directory).is_none() {
             rules.iter_mut().for_each(|rule| rule.is_enabled = false);
         }
-        Ok(MasterReply::Object(ObjectReply::Lifecycle(rules)))
+        Ok((rules, self.namespace.lifecycles().form_of(directory)))
     }
 
     /// The directory of an upload, if it can be removed. It can lie outside the directory of an S3 key.

@@ -110,7 +110,14 @@ impl<'s> Queries<'s> {
             MasterRequest::StatObject(request) => Ok(MasterReply::Object(ObjectReply::Object(Box::new(
                 self.objects().stat_object(by, &request)?,
             )))),
-            MasterRequest::Lifecycle(bucket) => self.keys().lifecycle_of(by, &bucket),
+            MasterRequest::Lifecycle(bucket) => {
+                let (rules, _) = self.keys().lifecycle_of(by, &bucket)?;
+                Ok(MasterReply::Object(ObjectReply::Lifecycle(rules)))
+            }
+            MasterRequest::LifecycleWithForm(bucket) => {
+                let (rules, form) = self.keys().lifecycle_of(by, &bucket)?;
+                Ok(MasterReply::Object(ObjectReply::LifecycleWithForm(rules, form)))
+            }
             MasterRequest::Parent { root, file } => {
                 self.trees().parent_within(root, file).map(MasterReply::Parent)
             }

@@ -3,6 +3,7 @@
 mod adoption;
 mod homes;
 mod model;
+mod together;
 mod trash;
 
 use crate::driver::{Driver, code};

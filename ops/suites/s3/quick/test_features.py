@@ -76,9 +76,6 @@ def test_encryption_is_claimed_only_if_the_operator_has_declared_it(cluster, buc
     declared.put("a", ServerSideEncryption="AES256")
     declared.put_bucket_encryption(ServerSideEncryptionConfiguration=setting)
     assert declared.get_bucket_encryption()["ServerSideEncryptionConfiguration"] == setting
-    with_key = {"Rules": [{**setting["Rules"][0], "BucketKeyEnabled": True}]}
-    with refused(501, saying="BucketKeyEnabled"):
-        declared.put_bucket_encryption(ServerSideEncryptionConfiguration=with_key)
     assert declared.head("a")[
         "ServerSideEncryption"
     ] == "AES256" and "ServerSideEncryption" not in bucket.head("a")

@@ -40,6 +40,7 @@ impl Namespace {
             Part::Quotas(list) => self.quotas.extend(list),
             Part::TrashEmptiedNs(ns) => self.trash.empty_before(ns),
             Part::Lifecycles(list) => self.lifecycles.restore(list),
+            Part::LifecycleForms(list) => self.lifecycles.restore_forms(list),
             Part::ColdPolicies(list) => self.cold_policies.extend(list),
             Part::DataTimes(list) => self.tree.restore_data_times(list),
             Part::OrphanRoots(list) => self.orphan_roots.extend(list),

@@ -21,7 +21,9 @@ pub(crate) fn limit_object_request(
             &list.bucket,
             [UsedKey { names: split_prefix(&list.prefix).0, how: PathUse::ReadsDirectory }],
         ),
-        MasterRequest::BucketsWithUploads { below: bucket, .. } | MasterRequest::Lifecycle(bucket) => {
+        MasterRequest::BucketsWithUploads { below: bucket, .. }
+        | MasterRequest::Lifecycle(bucket)
+        | MasterRequest::LifecycleWithForm(bucket) => {
             limits.limit_keys(by, bucket, [UsedKey { names: vec![], how: PathUse::ReadsDirectory }])
         }
         MasterRequest::StatObject(stat) if stat.key.is_empty() => {
@@ -44,7 +46,7 @@ pub(crate) fn limit_object_change(
 ) -> Answer<()> {
     match &*change {
         Mutation::PutObject(put) => limits.limit_keys(by, &put.bucket, keys_of_put(put)),
-        Mutation::SetLifecycle(set) => {
+        Mutation::SetLifecycle(set) | Mutation::SetLifecycleWithForm(set, _) => {
             limits.limit_keys(by, &set.bucket, [UsedKey { names: vec![], how: PathUse::LooksUp }])
         }
         Mutation::DeleteObjects(request) => {
