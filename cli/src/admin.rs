@@ -40,7 +40,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 pub fn run(command: Admin, cluster: &Option<String>, json: bool) -> anyhow::Result<()> {
     match command {
         Admin::Status => runtime()?.block_on(status::run(find(cluster)?, json)),
-        Admin::Health { lasting } => runtime()?.block_on(health::run(find(cluster)?, lasting, json)),
+        Admin::Health { lasting, ignore } => {
+            runtime()?.block_on(health::run(find(cluster)?, lasting, &ignore, json))
+        }
         Admin::Diag { file, names } => runtime()?.block_on(diag::run(cluster, file, names, json)),
         Admin::Doctor { config } => runtime()?.block_on(doctor::run(cluster, &config, json)),
         Admin::Security { command } => runtime()?.block_on(security::run(command, cluster, json)),

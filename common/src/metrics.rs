@@ -82,6 +82,12 @@ metrics! {
     CLUSTER_FREE = Gauge "cairn_cluster_usable_free_bytes" [], "Bytes that clients can still store in the root directory, with all replicas.";
     CLUSTER_MIRROR_AGE = Gauge "cairn_cluster_mirror_age_seconds" ["role"], "Age of the latest complete copy, for the mirror with this role that is furthest behind; 0 without one.";
     CLUSTER_TRASH = Gauge "cairn_cluster_trash_files" [], "Files and directories that were deleted and can be restored.";
+    CLUSTER_QUOTAS = Gauge "cairn_cluster_quotas" ["state"], "Quotas by state: `full` if used up or refusing writes, `low` if nearly used up, or `ok`.";
+    QUOTA_USED_BYTES = Gauge "cairn_cluster_quota_used_bytes" ["directory"], "Bytes that count towards a quota. Only the 100 fullest quotas are exported, each with the id of its directory.";
+    QUOTA_LIMIT_BYTES = Gauge "cairn_cluster_quota_limit_bytes" ["directory"], "A quota's limit of bytes, if it has one.";
+    QUOTA_USED_ENTRIES = Gauge "cairn_cluster_quota_used_entries" ["directory"], "Entries that count towards a quota.";
+    QUOTA_LIMIT_ENTRIES = Gauge "cairn_cluster_quota_limit_entries" ["directory"], "A quota's limit of entries, if it has one.";
+    QUOTA_REFUSALS = Counter "cairn_cluster_quota_refusals_total" ["directory"], "Changes that a quota has refused.";
     CLUSTER_REPAIRS = Gauge "cairn_cluster_repairs_active" [], "Replicas that are being created.";
     CLUSTER_REPAIR_AGE = Gauge "cairn_cluster_repair_oldest_seconds" [], "For how long the leader has known the chunk that has lacked a replica for longest; 0 if none does.";
     CLUSTER_CODED_CHUNKS = Gauge "cairn_cluster_coded_chunks" [], "Chunks that are stored as the strips of an erasure code.";

@@ -81,6 +81,7 @@ problem_codes! {
     // Clients and the dashboard find this themselves, since only a leader makes reports.
     NoMajority = "NO_MAJORITY", NoPaths, Whole("the masters have no leader");
     OneReplica = "ONE_REPLICA", Paths, ChunksHave("a single live replica");
+    QuotaFull = "QUOTA_FULL", Paths, PerItem("");
     QuotaLow = "QUOTA_LOW", Paths, PerItem("");
     RacksFew = "RACKS_FEW", NoPaths, Whole("replicas have to share racks");
     RackCrowded = "RACK_CROWDED", NoPaths, Whole("racks have too many strips of a chunk");
@@ -101,6 +102,13 @@ problem_codes! {
     StoreUnreachable = "STORE_UNREACHABLE", NoPaths, PerItem("");
     TransferStopped = "TRANSFER_STOPPED", Paths, PerItem("");
     VersionsMixed = "VERSIONS_MIXED", NoPaths, Whole("chunkservers have different versions");
+}
+
+impl ProblemCode {
+    /// Whether the problem is that of a tenant's quota, and so no failure of the cluster.
+    pub fn is_about_quota(self) -> bool {
+        matches!(self, ProblemCode::QuotaFull | ProblemCode::QuotaLow)
+    }
 }
 
 impl fmt::Display for ProblemCode {

@@ -22,10 +22,15 @@ pub fn format_age(ms: u64) -> String {
     }
 }
 
-/// A name for display: control characters and bytes that are not UTF-8 are escaped.
+/// Whether a character is a control character, ends a line, or overrides the direction of what follows.
+pub(crate) fn disturbs_line(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// A name for display. It is escaped if it is not UTF-8, or could break or reverse its line.
 pub fn printable(name: &[u8]) -> String {
     let text = String::from_utf8_lossy(name);
-    let clean = !text.contains(char::REPLACEMENT_CHARACTER) && !text.chars().any(char::is_control);
+    let clean = !text.contains(char::REPLACEMENT_CHARACTER) && !text.chars().any(disturbs_line);
     if clean { text.into_owned() } else { format!("{}", name.escape_ascii()) }
 }
 

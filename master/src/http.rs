@@ -14,7 +14,7 @@ use common::wire::erasure::WaitingChunks;
 use common::wire::health::{HealthReport, Severity};
 use common_net::http::{self, Routes};
 use dashboard::Dashboard;
-use master_core::{Metadata, StoreState, erasure_report};
+use master_core::{Metadata, QuotaUse, StoreState, WATCHED_QUOTAS_MAX, erasure_report};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -111,6 +111,7 @@ fn export_metrics(master: &Master, page: &mut Page) {
     if leads {
         let state = master.leader.state().clone();
         export_cluster(page, &state, &master.leader.live_stores(&state), master.leader.log_time_ns());
+        export_quotas(page, &QuotaUse::of_all(&state, master.leader.log_time_ns()));
         export_mirrors(page, &state, master.leader.wall_ns());
         let waiting = master.leader.awaiting_conversion.lock().clone();
         export_erasure(page, &state, &waiting.unwrap_or_default());
@@ -155,6 +156,28 @@ fn export_cluster(page: &mut Page, state: &Metadata, live: &BTreeSet<StoreId>, n
         page.add(&CLUSTER_FREE, &[], space.free);
     }
     page.add(&CLUSTER_REPAIRS, &[], state.storage().repairs().count());
+}
+
+/// Metrics need no credential, so they name a directory only by its id.
+fn export_quotas(page: &mut Page, quotas: &[QuotaUse]) {
+    let full = quotas.iter().filter(|quota| quota.is_full()).count();
+    let low = quotas.iter().filter(|quota| quota.is_low() && !quota.is_full()).count();
+    for (name, count) in [("full", full), ("low", low), ("ok", quotas.len() - full - low)] {
+        page.add(&CLUSTER_QUOTAS, &[name], count);
+    }
+
+    for quota in quotas.iter().take(WATCHED_QUOTAS_MAX) {
+        let id = quota.directory.to_string();
+        page.add(&QUOTA_USED_BYTES, &[&id], quota.bytes);
+        page.add(&QUOTA_USED_ENTRIES, &[&id], quota.entries);
+        page.add(&QUOTA_REFUSALS, &[&id], quota.refusals);
+        if let Some(bytes) = quota.limits.bytes {
+            page.add(&QUOTA_LIMIT_BYTES, &[&id], bytes);
+        }
+        if let Some(entries) = quota.limits.entries {
+            page.add(&QUOTA_LIMIT_ENTRIES, &[&id], entries);
+        }
+    }
 }
 
 fn export_mirrors(page: &mut Page, state: &Metadata, wall_ns: i64) {

@@ -6,7 +6,7 @@ groups:
       # The leading master reports problems at once, also those that end by themselves, such as a restart. The leader may
       # change, so the instance does not count.
       - alert: CairnProblem
-        expr: max without (instance, pod, container) (cairn_health_problems{severity="warning"}) > 0
+        expr: max without (instance, pod, container) (cairn_health_problems{severity="warning", code!~"QUOTA_.*"}) > 0
         for: 1m
         labels:
           severity: warning
@@ -21,6 +21,15 @@ groups:
         annotations:
           summary: "{{ $labels.code }} ({{ $value }})"
           description: "`cairn admin health` names the affected items and the remedy."
+      # A quota is the problem of its tenant, so this alert has a severity that need not wake anybody.
+      - alert: CairnQuota
+        expr: max without (instance, pod, container) (cairn_health_problems{code=~"QUOTA_.*"}) > 0
+        for: 1m
+        labels:
+          severity: info
+        annotations:
+          summary: "{{ $labels.code }} ({{ $value }})"
+          description: "`cairn admin health` names the directories."
 
       # The others see what the leading master cannot report.
       - alert: CairnTargetDown

@@ -36,6 +36,22 @@ tests:
       - eval_time: 15m
         alertname: CairnNoLeader
 
+  # A tenant has used up its quota.
+  - interval: 15s
+    input_series:
+      - series: 'cairn_health_problems{job="cairn", instance="m1", code="QUOTA_FULL", severity="warning"}'
+        values: '1x20'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: CairnProblem
+      - eval_time: 2m
+        alertname: CairnQuota
+        exp_alerts:
+          - exp_labels: {severity: info, job: cairn, code: QUOTA_FULL}
+            exp_annotations:
+              summary: "QUOTA_FULL (1)"
+              description: "`cairn admin health` names the directories."
+
   # Data is at risk.
   - interval: 15s
     input_series:

@@ -62,16 +62,32 @@ async fn replication_hint(client: &Client) -> Option<String> {
     })
 }
 
-/// Shows the problems that have lasted for `lasting` minutes. A missing leader is always shown, since its
-/// duration is unknown if no master answers.
-pub async fn run(config: Config, lasting: u64, json: bool) -> anyhow::Result<()> {
+/// Keeps the problems that have lasted for `lasting` minutes, and are not ignored. A missing leader always
+/// stays, since its duration is unknown if no master answers. If it leaves any out, it returns the line to
+/// print in place of "no problems".
+fn select_problems(problems: &mut Vec<Problem>, lasting: u64, ignored: &[ProblemCode]) -> Option<String> {
+    let all = problems.len();
+    problems.retain(|problem| !ignored.iter().any(|code| problem.is(*code)));
+    let heeded = problems.len();
+    problems.retain(|problem| problem.ms / 60_000 >= lasting || problem.is(ProblemCode::NoMajority));
+
+    match (all - heeded, heeded - problems.len()) {
+        (0, 0) => None,
+        (0, newer) => {
+            Some(format!("no problem has lasted for {lasting} min; `cairn admin health` shows {newer} newer"))
+        }
+        (hidden, 0) => Some(format!("nothing to report; `cairn admin health` shows {hidden} ignored")),
+        (hidden, newer) => {
+            Some(format!("nothing to report; `cairn admin health` shows {hidden} ignored and {newer} newer"))
+        }
+    }
+}
+
+pub async fn run(config: Config, lasting: u64, ignored: &[ProblemCode], json: bool) -> anyhow::Result<()> {
     // `Client::new` does not wait for a leader, so the command also works without one.
     let client = Client::new(config)?;
     let mut report = client.health_report().await?;
-    let has_lasted =
-        |problem: &Problem| problem.ms / 60_000 >= lasting || problem.is(ProblemCode::NoMajority);
-    let before = report.problems.len();
-    report.problems.retain(has_lasted);
+    let left_out = select_problems(&mut report.problems, lasting, ignored);
     report.problems.iter().for_each(|problem| print_as(json, &as_json(problem), format_problem(problem)));
     if !report.problems.is_empty() {
         return Err(AlreadyPrinted.into());
@@ -79,10 +95,7 @@ pub async fn run(config: Config, lasting: u64, json: bool) -> anyhow::Result<()>
     if json {
         return Ok(());
     }
-    match before {
-        0 => println!("{}", healthy_summary(&report)),
-        _ => println!("no problem has lasted for {lasting} min; `cairn admin health` shows {before} newer"),
-    }
+    println!("{}", left_out.unwrap_or_else(|| healthy_summary(&report)));
     if let Some(line) = replication_hint(&client).await {
         println!("{line}");
     }
@@ -135,6 +148,23 @@ mod tests {
         assert!(format_problem(&problem).contains("3 min: 30, such as /a\\nb, /c. "));
         problem.items.clear();
         assert!(format_problem(&problem).contains("3 min: 30. Start"));
+    }
+
+    #[test]
+    fn ignored_and_new_problems_are_left_out_and_counted() {
+        let all = [("QUOTA_FULL", 200_000), ("STORE_DOWN", 0), ("OF_A_LATER_BUILD", 200_000)];
+        let mut problems = Vec::from(all.map(|(code, ms)| Problem {
+            code: code.into(),
+            severity: Severity::Warning,
+            items: vec![],
+            count: 1,
+            ms,
+            remedy: String::new(),
+        }));
+        assert_eq!(select_problems(&mut problems, 0, &[ProblemCode::QuotaLow]), None);
+        let line = select_problems(&mut problems, 2, &[ProblemCode::QuotaFull]).unwrap();
+        assert!(line.ends_with("1 ignored and 1 newer"), "{line}");
+        assert_eq!(Vec::from_iter(problems.iter().map(|problem| &*problem.code)), ["OF_A_LATER_BUILD"]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The command lines of `cairn admin`.
 
 pub mod erasure;
+mod monitoring;
 mod names;
 pub mod security;
 
@@ -8,8 +9,10 @@ pub use names::{ServerName, StoreName};
 
 use super::{CertsCommand, ClientCommand, SecurityCommand, bytes, store_id};
 use clap::Subcommand;
+use common::problem::ProblemCode;
 use erasure::{ErasureArg, erasure, time_ms};
-use names::{count, server_name, since_ns, store_name};
+use monitoring::{ignored_problem, since_ns};
+use names::{count, server_name, store_name};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -45,12 +48,15 @@ pub enum Admin {
     /// JSON, one object per problem: `code`, `severity` (`warning`, `critical`), `items` (the first that are
     /// affected, at most ten), `count`, `ms` (for how long the leader has seen it), `remedy`.
     #[command(
-        after_help = "Examples:\n  cairn admin health\n  cairn admin health --lasting 2    # for alerts: a restart is over by then"
+        after_help = "Examples:\n  cairn admin health\n  cairn admin health --lasting 2    # for alerts: a restart is over by then\n  cairn admin health --ignore QUOTA_LOW,QUOTA_FULL"
     )]
     Health {
         /// Only problems that have lasted for this many minutes
         #[arg(long, value_name = "MINUTES", default_value_t = 0)]
         lasting: u64,
+        /// Leave out the problems with these codes, separated by commas; they do not change the exit status
+        #[arg(long, value_name = "CODES", value_delimiter = ',', value_parser = ignored_problem)]
+        ignore: Vec<ProblemCode>,
     },
     /// Declare that the cluster is small on purpose, so that `health` warns only if it gets smaller
     ///
@@ -112,7 +118,7 @@ pub enum Admin {
     /// null if there is none), `text`.
     #[command(after_help = "Examples:\n  cairn admin events --since 12h\n  cairn admin events --follow")]
     Events {
-        /// Show all since then: 30m, 12h, 7d, 22:00, 2026-03-01 or "2026-03-01 22:00" [default: the last 100]
+        /// Show all since then: 1h30m, 7d, 22:00, yesterday or "2026-03-01 22:00" [default: the last 100]
         #[arg(long, value_name = "TIME", value_parser = since_ns)]
         since: Option<i64>,
         /// Go on, and show new events as they happen

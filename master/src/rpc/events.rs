@@ -6,7 +6,7 @@ use super::reader::StateReader;
 use crate::leader::Leader;
 use crate::server::Master;
 use crate::server::callers::PeerConn;
-use common::wire::access::AccessReply;
+use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Mutation};
 use common::wire::health::events::{EventNote, EventQuery};
 use common::{Code, PeerIdentity, Principal, Refusal};
@@ -124,9 +124,16 @@ impl Auditor {
 
         let is_in_change = matches!(request, MasterRequest::Mutate { .. }) && self.master.keeps_events();
         let last_event = self.leader.state().journal().events().last_number();
+        // This note is recorded only if the request succeeds, so the token of a join was valid.
+        let note = match request {
+            MasterRequest::Access(AccessRequest::Join { .. }) => {
+                deed.done_note().with_actor("a host with a valid token", &caller.host())
+            }
+            _ => self.with_actor(caller, deed.done_note()),
+        };
         let settings = AuditedAction::of_settings(&self.leader.state(), request);
         Some(PendingEvent {
-            note: self.with_actor(caller, deed.done_note()),
+            note,
             further_notes: settings
                 .iter()
                 .skip(1)

@@ -72,7 +72,8 @@ async fn monitor_term(master: &Master, term: u64) {
             if master.keeps_events() {
                 problems.set_open_problems(master.leader.state().journal().events().open_problems());
             }
-            for note in master.leader.observations.mark_planned(&master.leader, problems.on_report(&report)) {
+            let notes = problems.on_report(&report, &master.leader.state());
+            for note in master.leader.observations.mark_planned(&master.leader, notes) {
                 master.record_event(note, Some(term)).await;
             }
             record_load(master, term).await;

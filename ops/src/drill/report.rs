@@ -5,8 +5,8 @@ mod story;
 use super::outcome::verdict::Verdict;
 use super::outcome::{Outcome, format_seconds};
 use crate::timeline::{MarkKind, PAUSE_MIN, TIME_SLOT};
-use common::problem::ProblemCode;
 use crate::units::format_time;
+use common::problem::ProblemCode;
 use common::wire::health::events::{Event, EventKind};
 use master::html::chart::{Chart, Line, Mark};
 use master::html::text::{counted, time};
@@ -134,7 +134,9 @@ fn story_of(outcome: &Outcome) -> Story {
         let at = Duration::from_nanos(wall_ns.checked_sub(timeline.began_ns())?.try_into().ok()?);
         // If the drill injects no faults itself, only the masters' events show failures and repairs.
         let kind = match note.kind {
-            _ if !timeline.marks().is_empty() || note.problem_code() == Some(ProblemCode::QuotaLow) => {
+            _ if !timeline.marks().is_empty()
+                || note.problem_code().is_some_and(ProblemCode::is_about_quota) =>
+            {
                 "event"
             }
             EventKind::ProblemBegan(_) => "failure",

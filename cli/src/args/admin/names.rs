@@ -1,8 +1,6 @@
-//! Parsers for server names, store names, counts and points in time.
+//! Parsers for server names, store names, and counts.
 
-use super::erasure::time_ms;
 use crate::args::store_id;
-use chrono::{Local, NaiveDateTime, NaiveTime, TimeDelta, TimeZone};
 use common::{ServerId, StoreId};
 
 /// A chunkserver as named on the command line.
@@ -46,26 +44,6 @@ pub fn count(text: &str) -> Result<u64, String> {
     count.ok_or_else(|| "a count is a whole number, such as 5000, 200k or 1M".into())
 }
 
-/// Parses `--since` into nanoseconds since 1970. Accepts an age, a local date with an optional time, or a
-/// time within the last day.
-pub fn since_ns(text: &str) -> Result<i64, String> {
-    if let Ok(ms) = time_ms(text) {
-        let ns = i64::try_from(ms).unwrap_or(i64::MAX).saturating_mul(1_000_000);
-        return Ok(Local::now().timestamp_nanos_opt().unwrap_or(0).saturating_sub(ns));
-    }
-    let read =
-        |rest| NaiveDateTime::parse_from_str(&(text.replace('T', " ") + rest), "%Y-%m-%d %H:%M:%S").ok();
-    let local = ["", ":00", " 00:00:00"].into_iter().find_map(read);
-    let now = Local::now().naive_local();
-    let last = |time| now.date().and_time(time) - TimeDelta::days((time > now.time()).into());
-    let local = local.or_else(|| NaiveTime::parse_from_str(text, "%H:%M").ok().map(last));
-    let ns = local.and_then(|local| Local.from_local_datetime(&local).earliest()?.timestamp_nanos_opt());
-    ns.ok_or_else(|| {
-        "this is an age, such as 30m, 12h or 7d, or a local time: 22:00, 2026-03-01 or \"2026-03-01 22:00\""
-            .into()
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -81,10 +59,5 @@ mod tests {
             [Ok(StoreName::Store(StoreId(3))), Ok(StoreName::AllOf(ServerName::Id(ServerId(3))))]
         );
         assert_eq!(store_name("store3"), Ok(StoreName::AllOf(ServerName::Host("store3".into()))));
-        let [day, minute, second] =
-            ["2026-01-05", "2026-01-05 00:01", "2026-01-05T00:01:01"].map(|text| since_ns(text).unwrap());
-        assert_eq!([minute - day, second - day], [60_000_000_000, 61_000_000_000]);
-        assert!((since_ns("25h").unwrap()..since_ns("0").unwrap()).contains(&since_ns("00:00").unwrap()));
-        assert!(since_ns("99999999D").unwrap() < 0 && since_ns("yesterday").is_err());
     }
 }

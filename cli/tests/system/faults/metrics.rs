@@ -75,6 +75,7 @@ impl Scrapes {
     fn add(&mut self, addr: &str) {
         // The process may just be starting.
         let Some((200, page)) = get(addr, "/metrics") else { return };
+        assert!(!page.contains("secret-tenant"), "{addr} shows a path");
         let is_first = !self.values.keys().any(|(known, _)| known == addr);
         for line in page.lines().filter(|line| !line.starts_with('#')) {
             let (series, value) = line.rsplit_once(' ').unwrap();
@@ -123,6 +124,21 @@ fn servers(c: &MountedCluster) -> Vec<String> {
         }
     };
     c.cluster.names().unwrap().iter().map(|name| http(name).expect("each server has a port")).collect()
+}
+
+/// Adds files to a directory, and lowers its quota so far that it refuses the next entry.
+fn exceed_quota(c: &MountedCluster, n: u64) {
+    let limit = |entries| {
+        let quota = client::Quota { entries, bytes: Some((1 << 30) + n) };
+        c.runtime.block_on(c.client.set_quota(b"/secret-tenant", quota)).unwrap();
+    };
+    std::fs::create_dir_all(c.at("secret-tenant")).unwrap();
+    limit(None);
+    for name in ["a", "b"] {
+        std::fs::write(c.at(&format!("secret-tenant/{name}{n}")), "data").unwrap();
+    }
+    limit(Some(1 + n % 2));
+    assert!(std::fs::create_dir(c.at("secret-tenant/refused")).is_err());
 }
 
 /// Uses the cluster in all ways that count.
@@ -255,6 +271,7 @@ fn all_processes_export_the_metrics_of_the_table_and_each_moves() {
             c.runtime.block_on(c.client.drain(drained, n % 32 == 3)).unwrap();
         }
         load(&c, n);
+        exceed_quota(&c, n as u64);
         all.iter().for_each(|addr| scrapes.add(addr));
         if scrapes.missing().is_empty() {
             drop(plain);

@@ -112,11 +112,7 @@ pub fn one_line(text: &str) -> String {
         if line.len() >= TEXT_BYTES_MAX {
             return line + "…";
         }
-        if c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            line.extend(c.escape_default())
-        } else {
-            line.push(c)
-        }
+        if crate::units::disturbs_line(c) { line.extend(c.escape_default()) } else { line.push(c) }
     }
     line
 }

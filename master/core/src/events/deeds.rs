@@ -139,6 +139,7 @@ impl AuditedAction {
 
         let is_about_access =
             matches!(described.needed_right, Need::ChangeMembers | Need::Join | Need::Server);
+        let action = action.with_absolute_path(state);
         Some(if is_about_access { AuditedAction { kind: EventKind::Access, ..action } } else { action })
     }
 
@@ -152,6 +153,24 @@ impl AuditedAction {
         let alone = |mutation| MasterRequest::Mutate { request: *request, lowest: *lowest, mutation };
         let settings = settings.iter().take(POLICY_SETTINGS_MAX);
         settings.filter_map(|setting| AuditedAction::of(state, &alone(setting.mutation(path)))).collect()
+    }
+
+    /// Mounts and gateways name a directory by its id, which tells a reader nothing. This puts its path there.
+    fn with_absolute_path(self, state: &Metadata) -> AuditedAction {
+        let tree = state.namespace().tree();
+        let Some(path) = self.path.as_deref().filter(|path| path.starts_with(b"@")) else { return self };
+        let Some(absolute) = tree.directory_at(path).ok().and_then(|id| tree.path_of(id)) else {
+            return self;
+        };
+
+        let by_id = path_text(path);
+        let by_name = path_text(&absolute);
+        let rename = |text: &str| match text.split_once(by_id.trim_end_matches('/')) {
+            Some((before, below)) if by_name == "/" && below.starts_with('/') => format!("{before}{below}"),
+            Some((before, below)) => format!("{before}{by_name}{below}"),
+            None => text.to_owned(),
+        };
+        AuditedAction { object: rename(&self.object), complement: rename(&self.complement), ..self }
     }
 
     pub fn path(&self) -> Option<Vec<u8>> {

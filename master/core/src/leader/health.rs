@@ -9,7 +9,7 @@ pub(crate) mod conditions;
 pub mod findings;
 mod flapping;
 mod next_failure;
-mod quotas;
+pub(crate) mod quotas;
 mod racks;
 mod sick_stores;
 mod snapshots;
@@ -25,6 +25,7 @@ use crate::{Access, ChunkStores, Metadata, Stores};
 use common::frozen_text::FrozenText;
 use common::limits::{MIN_REPLICAS, REPLICATION_DEFAULT};
 use common::problem::{ProblemCode, Subject};
+use common::units::printable;
 use common::wire::chunk_master::condition::OutageCause;
 use common::wire::client_master::{Policy, RepairItem, Space};
 use common::wire::health::{HealthReport, PROBLEM_ITEMS_MAX, Severity};
@@ -264,7 +265,7 @@ impl<'a> HealthCheck<'a> {
             problems.extend(self.label_space_problem(view));
         }
 
-        problems.extend(quotas::low_quotas(self.state, view));
+        problems.extend(quotas::quota_problems(self.state, view));
         problems.extend(snapshots::late_mirrors(self.state, view));
         problems.extend(snapshots::stopped_transfers(self.state, view));
         problems.extend(snapshots::many_snapshots(self.state, view));
@@ -427,7 +428,7 @@ impl<'a> HealthCheck<'a> {
     /// The path of a chunk's file, or the chunk if the file has no name.
     fn name_of_file(&self, handle: ChunkHandle) -> String {
         let path = self.chunks.get(&handle.chunk()).and_then(|chunk| self.tree.path_of(chunk.file));
-        path.map_or(handle.to_string(), |path| String::from_utf8_lossy(&path).into_owned())
+        path.map_or(handle.to_string(), |path| printable(&path))
     }
 
     /// Adds example paths of files that have chunks on this replica set.
@@ -499,6 +500,17 @@ impl<'a> HealthCheck<'a> {
     fn name_of_store(&self, id: StoreId) -> String {
         let server = self.stores.get(&id).map_or(String::new(), |store| format!(" of {}", store.server));
         format!("{id}{server}{}", self.location_of_store(id))
+    }
+
+    /// The present name of a store or a directory, unless it is gone. The id of a server is its name already.
+    pub(super) fn name_of_subject(&self, subject: Subject) -> Option<String> {
+        match subject {
+            Subject::Store(id) => self.stores.get(&id).map(|_| self.name_of_store(id)),
+            Subject::Directory(id) if self.tree.inodes().contains_key(&id) => {
+                Some(format!("{} ({id})", printable(&self.tree.path_of(id)?)))
+            }
+            _ => None,
+        }
     }
 
     fn store_item(&self, id: StoreId) -> Item {

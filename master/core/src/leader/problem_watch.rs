@@ -1,6 +1,8 @@
 //! Turns the reports on the cluster's health into events: when a problem begins, and when it ends.
 
+use super::health::HealthCheck;
 use super::health::findings::{Finding, Findings};
+use crate::Metadata;
 use crate::state::journal::events::ProblemKey;
 use common::frozen_text::FrozenText;
 use common::problem::{EventWording, ProblemCode, Subject};
@@ -96,7 +98,7 @@ impl ProblemWatch {
     }
 
     /// The events for the problems that begin or end with this report.
-    pub fn on_report(&mut self, report: &Findings) -> Vec<EventNote> {
+    pub fn on_report(&mut self, report: &Findings, state: &Metadata) -> Vec<EventNote> {
         let now = ProblemSet::of(report);
         let mut notes = vec![];
         if let Some(last) = &self.last_report {
@@ -114,8 +116,14 @@ impl ProblemWatch {
             for (key, _) in
                 self.open_problems.extract_if(.., |key, _| now.rules_out(key) && last.rules_out(key))
             {
-                notes.push(end_note(&key, self.seen_problems.contains(&key)));
+                notes.push(end_note(&key, self.seen_problems.contains(&key), state));
             }
+        }
+
+        // One tenant can fill many quotas. Masters of every build evict the events of one actor together, so
+        // with an actor these cannot push others out.
+        for note in notes.iter_mut().filter(|note| note.problem_code() == Some(ProblemCode::QuotaFull)) {
+            note.actor = Subject::AllMasters.to_string();
         }
 
         self.seen_problems.extend(now.problems.keys().cloned());
@@ -126,14 +134,34 @@ impl ProblemWatch {
 }
 
 /// The event for the end of a problem. A new leader that never saw the problem only says so, and does not
-/// claim that it is over.
-fn end_note(key: &ProblemKey, was_seen: bool) -> EventNote {
+/// claim that it is over. Quotas are an exception, since every leader knows their usage.
+fn end_note(key: &ProblemKey, was_seen: bool, state: &Metadata) -> EventNote {
     let ProblemKey { code, object } = key;
-    let of = if object.is_empty() { String::new() } else { format!(" for {object}") };
-    let text = match (key.known_code(), was_seen) {
+    let of = object_phrase(key, state);
+    let is_over = was_seen || key.known_code().is_some_and(ProblemCode::is_about_quota);
+    let text = match (key.known_code(), is_over) {
         (Some(ProblemCode::ReplicasMissing), _) => "all chunks have their live replicas again".into(),
         (_, true) => format!("health no longer reports {code}{of}"),
         (_, false) => format!("{} {code}{of}", FrozenText::UnseenProblem),
     };
     EventNote::new(EventKind::ProblemEnded, code, object, &text)
+}
+
+/// The words after the code of a problem that has ended, which say what had it. If the state has no name for
+/// that, as for a deleted directory, they quote the problem's beginning.
+fn object_phrase(key: &ProblemKey, state: &Metadata) -> String {
+    let subject = Subject::parse(&key.object);
+    if let Some(name) = subject.and_then(|subject| HealthCheck::new(state).name_of_subject(subject)) {
+        return format!(" for {name}");
+    }
+
+    let beginning = state.journal().events().after(0).map(|event| &event.note).rfind(|note| {
+        matches!(note.kind, EventKind::ProblemBegan(_)) && note.code == key.code && note.object == key.object
+    });
+    match (beginning, subject) {
+        (Some(note), _) => format!(", which began with: {}", note.text),
+        (None, Some(Subject::Directory(id))) => format!(" for a deleted directory ({id})"),
+        (None, _) if key.object.is_empty() => String::new(),
+        (None, _) => format!(" for {}", key.object),
+    }
 }

@@ -86,6 +86,7 @@ impl Requests<'_> {
             (Ok(()), Some(by)) => self.mutations().mutate_within(entry, mutation, by),
             (Ok(()), None) => self.mutations().mutate(entry, mutation, None),
         };
+        self.namespace.quota_refusals_mut().on_reply(&reply, self.step.clock_ns);
         self.journal.remember_answer(self.step, request, client, &reply);
         reply
     }

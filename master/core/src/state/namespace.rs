@@ -28,6 +28,7 @@ use common::wire::space::ColdPolicy;
 use imbl::OrdMap;
 use ledger::books::Ledger;
 use lifecycle::Lifecycles;
+use quota::refusals::QuotaRefusals;
 use trash::Trash;
 use unnamed::UnnamedFiles;
 
@@ -42,6 +43,7 @@ pub struct Namespace {
     cold_policies: OrdMap<FileId, ColdPolicy>,
     lifecycles: Lifecycles,
     quotas: OrdMap<FileId, Quota>,
+    quota_refusals: QuotaRefusals,
     ledger: Ledger,
     trash: Trash,
     unnamed: UnnamedFiles,
@@ -61,6 +63,7 @@ impl Namespace {
             cold_policies: Default::default(),
             lifecycles: Default::default(),
             quotas: Default::default(),
+            quota_refusals: Default::default(),
             ledger: Default::default(),
             trash: Default::default(),
             unnamed: Default::default(),
@@ -106,6 +109,14 @@ impl Namespace {
 
     pub(crate) fn quotas(&self) -> &OrdMap<FileId, Quota> {
         &self.quotas
+    }
+
+    pub(crate) fn quota_refusals(&self) -> &QuotaRefusals {
+        &self.quota_refusals
+    }
+
+    pub(crate) fn quota_refusals_mut(&mut self) -> &mut QuotaRefusals {
+        &mut self.quota_refusals
     }
 
     pub(crate) fn ledger(&self) -> &Ledger {

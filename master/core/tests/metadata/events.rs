@@ -140,7 +140,7 @@ fn a_problem_begins_and_ends_once_also_across_leaders() {
         let mut watch = ProblemWatch::default();
         for items in reports {
             watch.set_open_problems(d.reread().journal().events().open_problems());
-            for note in watch.on_report(&down(items)) {
+            for note in watch.on_report(&down(items), &d.state) {
                 // A leader that gets no answer proposes it again.
                 [note.clone(), note].into_iter().for_each(|note| record(&mut d, note));
             }
@@ -148,7 +148,7 @@ fn a_problem_begins_and_ends_once_also_across_leaders() {
     }
     assert_eq!(
         story(&d.state, EventViewer::Administrator),
-        ["s2 is down (STORE_DOWN)", "health no longer reports STORE_DOWN for s2"]
+        ["s2 is down (STORE_DOWN)", "health no longer reports STORE_DOWN, which began with: s2 is down"]
     );
 }
 
@@ -162,7 +162,10 @@ fn a_full_quota_is_one_problem_under_any_name() {
     for n in 0..5 {
         let report = HealthCheck::new(&d.state).findings(&Default::default());
         notes.extend(
-            [(); 2].iter().flat_map(|()| watch.on_report(&report)).filter(|note| note.code == "QUOTA_LOW"),
+            [(); 2]
+                .iter()
+                .flat_map(|()| watch.on_report(&report, &d.state))
+                .filter(|note| note.code == "QUOTA_LOW"),
         );
         let [from, to] = [n, n + 1]
             .map(|n| format!("/{}", if n == 0 { "0".into() } else { format!("(f9{n}): ") }).into_bytes());

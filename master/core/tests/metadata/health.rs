@@ -2,6 +2,7 @@
 
 mod next_failure;
 mod problems;
+mod quotas;
 mod racks;
 mod sick_servers;
 

@@ -24,7 +24,7 @@ impl From<String> for Item {
     }
 }
 
-/// A problem as the leader knows it. The fields mean the same as in [`Problem`].
+/// A problem as the leader knows it. The fields mean the same as in [`Problem`], but there can be more items.
 #[derive(Clone, Debug)]
 pub struct Finding {
     pub code: ProblemCode,
@@ -38,7 +38,7 @@ pub struct Finding {
 impl Finding {
     fn into_problem(self) -> Problem {
         let Finding { code, severity, items, count, ms, remedy } = self;
-        let items = items.into_iter().map(|item| item.text).collect();
+        let items = items.into_iter().take(PROBLEM_ITEMS_MAX).map(|item| item.text).collect();
         Problem { code: code.name().into(), severity, items, count, ms, remedy }
     }
 }

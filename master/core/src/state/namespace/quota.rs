@@ -4,6 +4,7 @@
 pub(crate) mod admission;
 pub(crate) mod credit;
 mod links;
+pub(crate) mod refusals;
 mod room;
 
 use super::Namespace;

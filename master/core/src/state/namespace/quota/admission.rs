@@ -159,7 +159,11 @@ impl Namespace {
         let Some(quota) = self.quotas.get(&directory).filter(|_| !self.ledger.waives_limits()) else {
             return Ok(());
         };
-        let refuse = |about: String| Err(Refusal::new(Code::QuotaExceeded, about));
+        let refuse = |about: String| {
+            self.quota_refusals.on_failed_check(directory);
+            Err(Refusal::new(Code::QuotaExceeded, about))
+        };
+
         let sums = self.ledger.sums(directory);
 
         // Bound the masters' memory: deleted files and their attributes stay there for some seconds, however
