@@ -116,9 +116,7 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
         Admin::Certs { command } => certificates::run_certs_command(&client, command, json).await,
         Admin::Master { command } => masters::change_membership(&client, command, json).await,
         Admin::Repair { wait, all } => repair::repair(&client, wait, all, json).await,
-        Admin::Drain { server, undo, wait } => {
-            repair::drain(&client, stores::resolve_server(&client, server).await?, undo, wait, json).await
-        }
+        Admin::Drain { server, undo, wait } => repair::drains::drain(&client, server, undo, wait, json).await,
         Admin::Maintenance { server, minutes, end, force } => {
             let accepts = if force { StopCost::Avoidable } else { StopCost::Nothing };
             let wish =
@@ -128,12 +126,7 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
         Admin::Backup { file, replace } => backup::run(&client, &file, replace, json).await,
         Admin::Locks => locks::list(&client, json).await,
         Admin::AcceptLoss { store, yes } => repair::accept_loss(&client, StoreId(store), yes, json).await,
-        Admin::Forget { store } => {
-            for store in stores::resolve_stores(&client, store).await? {
-                repair::forget_store(&client, store).await?;
-            }
-            Ok(())
-        }
+        Admin::Forget { store } => repair::drains::forget(&client, store).await,
         Admin::EmptyTrash => Ok(client.empty_trash().await?),
     }
 }

@@ -38,7 +38,7 @@ pub use common::wire::chunk_master::StoreDetails;
 pub use common::wire::client_master::{
     Attr, ChunkReport, DrainItem, Entry, FileKind, Health, LockItem, Loss, MaintenanceItem, MasterChange,
     Owner, Policy, Quota, QuotaItem, Remaining, RepairItem, ReplicaCount, SetTime, SnapshotInfo, Space,
-    Status, TrashEntry, Usage,
+    Status, StoreDrainItem, TrashEntry, Usage,
 };
 pub use common::wire::erasure::{CodedTotals, ErasurePolicy, ErasureReport, WaitingChunks};
 pub use common::wire::figures::StoreScrub;

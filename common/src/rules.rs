@@ -219,4 +219,6 @@ features! {
     AtomicPolicies = 15,
     /// The masters accept `Mutation::SetLifecycleWithForm`.
     LifecycleForms = 15,
+    /// The masters accept `Mutation::DrainStore`.
+    StoreDrains = 15,
 }

@@ -62,7 +62,7 @@ impl PositionReports {
                 "the store in {path} lacks writes that it has acknowledged: its log ends at {position}, but had reached \
                  {recorded}. Was its disk set back to an older image, or is this directory a copy? Start with the latest \
                  directory. If that is lost, move this one away and start with an empty one, into which you copy \
-                 credential.toml: the data is copied from other replicas. If there are none, see \"Restore a data directory\" in docs/replace.md"
+                 credential.toml: the data is copied from other replicas. If there are none, see \"Restore a data directory\" in docs/lost-data.md"
             ),
             PositionCheck::Unanswered => {
                 if answer == Err(None) {

@@ -180,7 +180,7 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
             bail!("{chunks} had damaged replicas or strips: audit again after `cairn admin repair --wait`")
         }
         _ => bail!(
-            "{} replicas or strips that differ: docs/replace.md, \"Replicas that differ\", says what to do",
+            "{} replicas or strips that differ: docs/lost-data.md, \"Replicas that differ\", says what to do",
             replicas::chunks_have(differ)
         ),
     }
@@ -414,7 +414,7 @@ fn print_difference(
     match repaired {
         Some(store) => println!("  {store} gets a new copy"),
         None if wrong.is_empty() => println!(
-            "  no majority agrees: see docs/replace.md, \"Replicas that differ\". They are {}",
+            "  no majority agrees: see docs/lost-data.md, \"Replicas that differ\". They are {}",
             places.format_stores(&found.config.members)
         ),
         None => {

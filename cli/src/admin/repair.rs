@@ -1,16 +1,17 @@
-//! Commands about replicas: repair, drain, and stores declared lost.
+//! Commands about replicas: repair, and stores declared lost.
+
+pub(crate) mod drains;
 
 use crate::admin::explain::describe_owner;
 use crate::admin::replicas;
 use crate::admin::strips::{self, CodedRepairs};
-use crate::support::failures::refusal;
-use crate::support::output::{eprint_line, format_bytes, plural, print_json, printable};
-use client::{Client, DrainItem, Health, Remaining, RepairItem};
+use crate::support::output::{eprint_line, format_bytes, print_json, printable};
+use client::{Client, Health, Remaining, RepairItem};
 use common::limits::{DEAD_MS, REPAIR_ATTEMPT_MS};
-use common::wire::StoreInfo;
 use common::{Code, Feature, ServerId, StoreId};
+use drains::{Drains, with_drain_advice};
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// Polling interval of `repair --wait` and `drain --wait`.
@@ -70,12 +71,6 @@ async fn show_unreadable_files(client: &Client, items: &[RepairItem], all: bool)
     Ok(())
 }
 
-/// Number of servers that may hold replicas, now or after their return.
-fn usable_servers(stores: &[StoreInfo], drained: &BTreeSet<ServerId>) -> usize {
-    let usable = stores.iter().filter(|s| !s.given_up && !drained.contains(&s.server)).map(|s| s.server);
-    usable.collect::<BTreeSet<_>>().len()
-}
-
 /// Explains why none of the under-replicated chunks can be repaired. `None` if waiting may help.
 fn repair_blocker(health: &Health, servers: usize) -> Option<String> {
     let lacking = || health.replicas.iter().filter(|c| c.live < c.want);
@@ -126,8 +121,7 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
         let coded = CodedRepairs::fetch(client, &items).await?;
         let in_vain = match &health {
             Some(health) if wait && lacking > 0 => {
-                let drained = client.drains().await?.iter().map(|d| d.server).collect();
-                let servers = usable_servers(&client.stores().await?, &drained);
+                let servers = Drains::fetch(client).await?.usable_servers(&client.stores().await?);
                 repair_blocker(health, servers).or_else(|| rebuild_blocker(&items, &coded, servers))
             }
             _ => None,
@@ -177,125 +171,6 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
     }
 }
 
-pub async fn drain(
-    client: &Client,
-    server: Option<ServerId>,
-    undo: bool,
-    wait: bool,
-    json: bool,
-) -> anyhow::Result<()> {
-    if let Some(server) = server {
-        let was_drained = undo && client.drains().await?.iter().any(|drain| drain.server == server);
-        client.drain(server, !undo).await?;
-        if undo {
-            if !json {
-                let done = if was_drained { "is no longer being drained" } else { "was not being drained" };
-                println!("{server} {done}");
-            }
-            return Ok(());
-        }
-    }
-    let mut waiting = WaitProgress::new();
-    loop {
-        let drained = client.drains().await?;
-        let servers: BTreeSet<ServerId> = drained.iter().map(|d| d.server).collect();
-        let mut items = drained;
-        items.retain(|i| server.is_none_or(|s| s == i.server));
-        let left: Vec<_> = items.iter().filter(|i| i.chunks + i.copies > 0).collect();
-        let stores = client.stores().await?;
-        if !wait || left.is_empty() {
-            show_drains(&items, &stores, json);
-            return Ok(());
-        }
-        let (fewest, most) = replication_range(client).await?;
-        let others = usable_servers(&stores, &servers);
-        if left.iter().any(|i| i.chunks > 0) {
-            anyhow::ensure!(
-                others >= fewest,
-                "waiting does not help: chunks want {fewest} replicas or more, each on a server of its own, and {others} other servers are there; add one, or take the drain back with --undo"
-            );
-        }
-        let is_left = |id| stores.iter().any(|s| s.store == id && left.iter().any(|i| i.server == s.server));
-        let (repairs, _) = client.repairs().await?;
-        let coded = CodedRepairs::fetch(client, &repairs).await?;
-        if let Some(code) = coded.widest_code_on(is_left).filter(|code| code.strips() > others) {
-            anyhow::bail!(
-                "waiting does not help: {code} has {} strips, each on a server of its own, and {others} other servers are there; add one, or take the drain back with --undo",
-                code.strips()
-            );
-        }
-        let too_few = if most > others {
-            format!("; some chunks want {most} replicas, and only {others} other servers are there: add one")
-        } else {
-            most_common_reason(&repairs).map_or(String::new(), |why| format!("; chunks wait: {why}"))
-        };
-        let line = |i: &&client::DrainItem| {
-            let is_up = stores.iter().any(|s| s.server == i.server && s.up);
-            let down = if is_up {
-                ""
-            } else {
-                "; it is down: start it, or take each of its stores off the list with `cairn admin forget STORE`"
-            };
-            format!("{}: {}{down}", i.server, format_remaining(i))
-        };
-        waiting.report_and_sleep(|| left.iter().map(line).collect::<Vec<_>>().join("; ") + &too_few).await;
-    }
-}
-
-/// The most common reason why these repairs are blocked. `None` if any chunk is being copied.
-fn most_common_reason(items: &[RepairItem]) -> Option<&str> {
-    let mut counts = BTreeMap::<&str, usize>::new();
-    items
-        .iter()
-        .filter(|item| !item.why.is_empty())
-        .for_each(|item| *counts.entry(&item.why).or_default() += 1);
-    let is_stuck = items.iter().all(|item| item.target.is_none());
-    counts.into_iter().max_by_key(|(_, count)| *count).map(|(why, _)| why).filter(|_| is_stuck)
-}
-
-/// The lowest and the highest number of replicas that any chunk should have.
-async fn replication_range(client: &Client) -> anyhow::Result<(usize, usize)> {
-    let health = fetch_health(client).await?.unwrap_or_default();
-    let wanted = health.replicas.iter().map(|c| usize::from(c.want));
-    Ok((wanted.clone().min().unwrap_or(0), wanted.max().unwrap_or(0)))
-}
-
-pub async fn forget_store(client: &Client, store: StoreId) -> anyhow::Result<()> {
-    let done = client.forget_store(store).await;
-    with_drain_advice(client, store, done).await
-}
-
-/// Improves the error of a request to remove a store. The masters refuse while the store is in service, and
-/// advise a drain. If its server is already being drained, the error names the next step instead.
-async fn with_drain_advice(client: &Client, store: StoreId, done: client::Result<()>) -> anyhow::Result<()> {
-    let Err(error) = done else { return Ok(()) };
-    if error.code() == Some(Code::StoreInUse)
-        && let Ok(stores) = client.stores().await
-        && let Some(info) = stores.iter().find(|info| info.store == store && info.up)
-        && let Ok(drains) = client.drains().await
-        && let Some(drain) = drains.iter().find(|drain| drain.server == info.server)
-    {
-        return Err(refusal(Code::StoreInUse, drain_advice(store, drain)));
-    }
-    Err(error.into())
-}
-
-/// Advice on removing a store that is still in service while its server is being drained.
-fn drain_advice(store: StoreId, drain: &DrainItem) -> String {
-    let server = drain.server;
-    match drain.chunks + drain.copies {
-        0 => format!(
-            "{store} is empty, but in service: stop {server}, and repeat the command. In a cluster of `cairn up`, `cairn down` stops it; \
-             delete its directory, which `cairn admin servers` shows, before the next `cairn up`"
-        ),
-        left => format!(
-            "{store} is in service, and {} to leave {server}: `cairn admin drain {server} --wait` returns when it is empty. Then stop it, \
-             and repeat the command",
-            replicas::chunks_have(left)
-        ),
-    }
-}
-
 pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool) -> anyhow::Result<()> {
     let Remaining { loss, unreadable, down } = client.remaining(store).await?;
     if yes {
@@ -341,36 +216,11 @@ pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool)
             "{store} is declared lost; `cairn admin repair --wait` waits until all chunks are repaired"
         ),
         (false, true) => {
-            println!("The store is in service, and cannot be declared lost. To remove it, drain its server.")
+            println!("The store is in service, and cannot be declared lost. To remove it, drain it.")
         }
         (false, false) => println!("Nothing was changed. If the store will never return, add --yes."),
     }
     Ok(())
-}
-
-/// Describes the data that remains on a server that is being drained.
-fn format_remaining(drain: &DrainItem) -> String {
-    let copies = plural(drain.copies, "outdated copy", "outdated copies");
-    format!("{} to move, {copies} to delete", replicas::format_chunks(drain.chunks))
-}
-
-fn show_drains(items: &[client::DrainItem], stores: &[StoreInfo], json: bool) {
-    for i in items {
-        // Administrators may not know the server's id, which the masters assign, so show its addresses, too.
-        let addrs = stores.iter().filter(|s| s.server == i.server).map(|s| s.addr.to_string());
-        let addrs = addrs.collect::<Vec<_>>().join(", ");
-        let safe = i.chunks + i.copies == 0;
-        match (json, safe) {
-            (true, _) => print_json(
-                &json!({"server": i.server.0, "chunks": i.chunks, "copies": i.copies, "safe": safe, "addrs": addrs}),
-            ),
-            (false, true) => println!("{} at {addrs}: empty, can be removed", i.server),
-            (false, false) => println!("{} at {addrs}: {}", i.server, format_remaining(i)),
-        }
-    }
-    if items.is_empty() && !json {
-        println!("no server is being drained");
-    }
 }
 
 fn show_repairs(
@@ -449,14 +299,5 @@ mod tests {
         assert_eq!(pending_chunks(Some(&health), 2, 7), 2);
         assert_eq!(pending_chunks(Some(&Health { crowded: 3, ..health }), 0, 7), 3);
         assert_eq!(pending_chunks(None, 0, 7), 7, "the masters do not say why they are copied");
-    }
-
-    #[test]
-    fn a_store_that_is_drained_is_not_to_be_drained_again() {
-        let drain = |chunks| DrainItem { server: ServerId(2), chunks, copies: 0 };
-        let empty = drain_advice(StoreId(3), &drain(0));
-        assert!(empty.starts_with("s3 is empty, but in service: stop cs2"), "{empty}");
-        let left = drain_advice(StoreId(3), &drain(1));
-        assert!(left.contains("1 chunk has to leave cs2: `cairn admin drain cs2 --wait`"), "{left}");
     }
 }

@@ -1,5 +1,6 @@
 //! `cairn admin servers`: the stores, their states and scrubs, and where they are.
 
+use crate::admin::repair::drains::Drains;
 use crate::args::{ServerName, StoreName};
 use crate::support::output::{format_age, format_bytes, print_json, printable, terminal_size};
 use anyhow::ensure;
@@ -26,13 +27,13 @@ pub async fn run(client: &Client, json: bool) -> anyhow::Result<()> {
             store.rack.extend(labels.get(&store.store).map(|label| format!(" ({label})")));
         }
     }
-    let drained: BTreeSet<ServerId> = client.drains().await?.iter().map(|drain| drain.server).collect();
+    let drains = Drains::fetch(client).await?;
     let details: BTreeMap<_, _> = client.store_details().await?.into_iter().collect();
     let scrubs: BTreeMap<_, _> =
         client.scrubs().await?.into_iter().map(|scrub| (scrub.store, scrub)).collect();
     let mut rows: Vec<StoreRow> = vec![];
     for info in &stores {
-        let is_drained = drained.contains(&info.server);
+        let is_drained = drains.cover(info);
         let scrub = scrubs.get(&info.store);
         rows.push(StoreRow { info, details: details.get(&info.store), is_drained, scrub });
     }
@@ -52,11 +53,10 @@ pub async fn run(client: &Client, json: bool) -> anyhow::Result<()> {
 }
 
 /// Resolves a chunkserver's id, host name or IP address from the command line.
-pub async fn resolve_server(client: &Client, name: Option<ServerName>) -> anyhow::Result<Option<ServerId>> {
-    let Some(name) = name else { return Ok(None) };
+pub async fn resolve_server(client: &Client, name: ServerName) -> anyhow::Result<ServerId> {
     let mut stores = client.stores().await?;
     stores.retain(|store| !store.given_up);
-    server_among(client, &stores, name).await.map(Some)
+    server_among(client, &stores, name).await
 }
 
 /// Like `resolve_server`, but a host must have one of these stores.
@@ -91,8 +91,6 @@ pub async fn resolve_stores(client: &Client, name: StoreName) -> anyhow::Result<
     let server = server_among(client, &stores, server).await?;
     stores.retain(|store| store.server == server);
     ensure!(!stores.is_empty(), "{server}: no such chunkserver; `cairn admin servers` lists them");
-    // Running stores first: the masters refuse to forget them, so the command fails before any change.
-    stores.sort_by_key(|store| !store.up);
     Ok(stores.iter().map(|store| store.store).collect())
 }
 

@@ -12,7 +12,7 @@ use clap::Subcommand;
 use common::problem::ProblemCode;
 use erasure::{ErasureArg, erasure, time_ms};
 use monitoring::{ignored_problem, since_ns};
-use names::{count, server_name, store_name};
+use names::{count, drained_name, server_name, store_name};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -317,19 +317,19 @@ pub enum Admin {
         #[arg(long)]
         all: bool,
     },
-    /// Move all data off a server, so that it can be removed; without a server, show those being drained
+    /// Move all data off a server or a disk, so that it can be removed; without a name, show all drains
     ///
-    /// JSON, one object per server: `server`, `addrs`, `chunks` and `copies` (still there), `safe` (can be
-    /// stopped for good).
-    #[command(after_help = "Examples:\n  cairn admin drain cs2 --wait")]
+    /// JSON, one object per drain: `server` or `store`, `addrs`, `chunks` and `copies` (still there), `safe`
+    /// (can be removed for good).
+    #[command(after_help = "Examples:\n  cairn admin drain cs2 --wait\n  cairn admin drain s4 --wait")]
     Drain {
-        /// Server or its host, as in `admin servers`: cs2
-        #[arg(value_parser = server_name)]
-        server: Option<ServerName>,
-        /// Use the server again
+        /// Chunkserver or its host, as in `admin servers`: cs2; or the store of one disk: s4
+        #[arg(value_name = "NAME", value_parser = drained_name)]
+        server: Option<StoreName>,
+        /// Use the server or disk again
         #[arg(long, requires = "server")]
         undo: bool,
-        /// Return when the server is empty
+        /// Return when the server or disk is empty
         #[arg(long)]
         wait: bool,
     },

@@ -1,12 +1,15 @@
 //! The stores of a cluster: their state and load, maintenance, drains, and stores that are lost.
 
+use super::Admin;
 use crate::masters::unpack;
 use crate::support::error::{if_supported, needs_upgrade};
 use crate::{Client, Result};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::StoreInfo;
 use common::wire::chunk_master::StoreDetails;
-use common::wire::client_master::{DrainItem, Loss, MaintenanceItem, MasterRequest, Mutation, Remaining};
+use common::wire::client_master::{
+    DrainItem, Loss, MaintenanceItem, MasterRequest, Mutation, Remaining, StoreDrainItem,
+};
 use common::wire::figures::{StoreHistory, StoreScrub};
 use common::{Feature, ServerId, StoreId};
 use std::time::Duration;
@@ -95,5 +98,23 @@ impl Client {
     #[doc(hidden)]
     pub async fn frees_space(&self) -> bool {
         self.inner.io.expects_free_space().await
+    }
+}
+
+impl Admin<'_> {
+    /// Starts or ends the drain of a single store. A drain of its whole server is not affected.
+    pub async fn drain_store(self, store: StoreId, on: bool) -> Result<()> {
+        if !self.client.status().await?.has(Feature::StoreDrains) {
+            return Err(needs_upgrade(format!(
+                "{store}: the masters cannot drain a single store yet; finish their upgrade, or drain its server"
+            )));
+        }
+        self.client.mutate(Mutation::DrainStore { store, on }).await.map(drop)
+    }
+
+    /// The stores with a drain of their own, and what is left on them. [`Client::drains`] lists whole servers.
+    pub async fn store_drains(self) -> Result<Vec<StoreDrainItem>> {
+        let reply = if_supported(self.client.ask(MasterRequest::StoreDrains).await)?;
+        reply.map_or(Ok(vec![]), |reply| unpack!(reply, StoreDrains, "drains of stores"))
     }
 }

@@ -410,6 +410,8 @@ pub enum MasterRequest {
     /// Like `Lifecycle`, with the answer `ObjectReply::LifecycleWithForm`. Earlier builds refuse it with
     /// `BadBody`.
     LifecycleWithForm(BucketRef),
+    /// The stores with a drain of their own. Earlier builds answer `BadBody`.
+    StoreDrains,
 }
 
 impl MasterRequest {
@@ -586,6 +588,7 @@ pub enum MasterReply {
     Survey(super::space::SurveyPage),
     Schedules(Vec<snapshots::DirectorySchedule>),
     Vitals(MasterVitals),
+    StoreDrains(Vec<StoreDrainItem>),
 }
 
 impl MasterReply {

@@ -415,6 +415,8 @@ pub enum Mutation {
     /// Like `SetLifecycle`, and keeps how the rules were written. Masters accept it with
     /// `Feature::LifecycleForms`.
     SetLifecycleWithForm(SetLifecycle, Box<LifecycleForm>),
+    /// Begins or ends the drain of a single store. Needs `Feature::StoreDrains`.
+    DrainStore { store: StoreId, on: bool },
 }
 
 /// A change that can remove a name of another user's file.

@@ -246,6 +246,17 @@ pub struct DrainItem {
     pub copies: u64,
 }
 
+/// A single store that is being drained.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct StoreDrainItem {
+    /// The store.
+    pub store: StoreId,
+    /// Number of chunks that have a replica or strip on this store, or are getting one.
+    pub chunks: u64,
+    /// Number of outdated copies whose deletion the store has not confirmed.
+    pub copies: u64,
+}
+
 /// An under-replicated chunk.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct RepairItem {

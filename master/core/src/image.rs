@@ -234,6 +234,8 @@ fn emit_other_tables(state: &Metadata, out: &mut Sink<Part>) -> Result<(), Stopp
     parts(rows_of(state.history().retention().plans()), Part::DirectoryPlans, out)?;
     parts(rows_of(namespace.lifecycles().all()), Part::Lifecycles, out)?;
     parts(rows_of(namespace.lifecycles().forms()), Part::LifecycleForms, out)?;
+
+    parts(rows_of(&stores.draining_stores), Part::DrainingStores, out)?;
     stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), out)
 }
 

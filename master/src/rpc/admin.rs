@@ -98,6 +98,11 @@ impl Reports {
     }
 }
 
+/// The chunks that are left on stores with a drain of their own.
+pub(super) fn store_drains(state: &Metadata, _now_ns: u64) -> Answer<MasterReply> {
+    Ok(MasterReply::StoreDrains(state.storage().store_drains()))
+}
+
 /// The chunks that are left on drained servers.
 pub(super) fn drains(state: &Metadata, _now_ns: u64) -> Answer<MasterReply> {
     let item = |server| {

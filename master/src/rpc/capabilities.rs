@@ -89,6 +89,7 @@ fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Limited { .. }
         // Limited clients do not get these.
         | MasterReply::Repairs { .. }
+        | MasterReply::StoreDrains(_)
         | MasterReply::Drains(_)
         | MasterReply::Maintained(_)
         | MasterReply::Explained(_)

@@ -272,6 +272,7 @@ impl Rpc {
                 self.reader.query(|_| Ok(MasterReply::Repairs { items, count })).await
             }
             MasterRequest::Erasure { path } => self.reports.erasure_report(&path).await,
+            MasterRequest::StoreDrains => self.reader.slow_query(admin::store_drains).await,
             MasterRequest::Drains => self.reader.slow_query(admin::drains).await,
             MasterRequest::Maintenance => self.stops.maintenance().await,
             MasterRequest::Stops => self.stops.stops().await,

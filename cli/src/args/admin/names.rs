@@ -36,6 +36,11 @@ pub fn store_name(text: &str) -> Result<StoreName, String> {
     store.or_else(|why| server_name(text).map(StoreName::AllOf).map_err(|_| why))
 }
 
+/// Like `store_name`, but a bare number is a chunkserver.
+pub fn drained_name(text: &str) -> Result<StoreName, String> {
+    server_id(text).map_or_else(|| store_name(text), |id| Ok(StoreName::AllOf(ServerName::Id(id))))
+}
+
 /// Parses a count such as `5000`, `200k` or `1M`.
 pub fn count(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(char::is_alphabetic);
@@ -58,6 +63,7 @@ mod tests {
             ["S3", "cs3"].map(store_name),
             [Ok(StoreName::Store(StoreId(3))), Ok(StoreName::AllOf(ServerName::Id(ServerId(3))))]
         );
+        assert_eq!(["3", "s3", "node3"].map(drained_name), ["cs3", "s3", "node3"].map(store_name));
         assert_eq!(store_name("store3"), Ok(StoreName::AllOf(ServerName::Host("store3".into()))));
     }
 }

@@ -1,6 +1,8 @@
 //! Runs the commands of `docs/deploy.md`, and those of a restore, on three simulated machines. Each has its
 //! own file system on top of this machine's, and one of its addresses.
 
+mod hardware;
+
 use crate::support::cairn;
 use crate::support::needs::{Need, require};
 use crate::support::wait::until;
@@ -64,15 +66,22 @@ struct Machines {
     net: String,
 }
 
-/// Replaces systemctl: starts the service of a unit as its user, with its limits.
+/// Replaces systemctl: starts or restarts the service of a unit as its user, with its limits.
 const SYSTEMCTL: &str = r#"#!/bin/bash
+if [ "$1" = restart ]; then
+    pid=$(< "/machine/$2.pid")
+    kill "$pid"
+    while [ -e "/proc/$pid" ]; do sleep 0.05; done
+    sed -i "/^$pid$/d" /machine/pids
+    set -- enable --now "$2"
+fi
 unit=/etc/systemd/system/$3.service
 [ "$1 $2" = "enable --now" ] && [ -e "$unit" ] || { echo "systemctl: $*: not here" >&2; exit 1; }
 value() { sed -n "s/^$1=//p" "$unit"; }
 ulimit -n "$(value LimitNOFILE)"
 ulimit -l unlimited
 setsid runuser -u "$(value User)" -- $(value ExecStart) < /dev/null > "/machine/$3.log" 2>&1 &
-echo $! >> /machine/pids
+echo $! | tee "/machine/$3.pid" >> /machine/pids
 "#;
 
 impl Machines {
@@ -117,6 +126,56 @@ impl Machines {
             .unwrap()
     }
 
+    /// Runs commands that must succeed, and returns all that they print.
+    fn ok(&self, n: usize, typed: &str) -> String {
+        let out = self.type_on(n, typed);
+        let said = String::from_utf8([out.stdout, out.stderr].concat()).unwrap();
+        assert!(out.status.success() && !typed.is_empty(), "machine {n}: {typed}\n{said}");
+        said
+    }
+
+    fn token_in(&self, said: &str) -> String {
+        said.lines().find(|line| line.starts_with(&self.net) && line.contains('/')).expect(said).to_owned()
+    }
+
+    /// Installs a master and a chunkserver, which begin a cluster if there is no token. Returns the token.
+    fn install(&self, n: usize, page: &Page, token: Option<&str>) -> String {
+        let masters = if token.is_none() { "The first master" } else { "The other masters" };
+        let mut token = token.unwrap_or_default().to_owned();
+        for section in ["Every machine", "Masters", masters, "Chunkservers"] {
+            // The values that differ between machines, according to the comments on the page. Here all stores
+            // share one disk.
+            let typed =
+                page.section(section).replace("\"r1\"", &format!("\"r{n}\"")).replace("TOKEN", &token);
+            let typed = ["listen = \"10.0.0.", "bind = \"10.0.0."]
+                .iter()
+                .fold(typed, |typed, own| typed.replace(&format!("{own}1"), &format!("{own}{n}")));
+            let small = "segment_bytes = 33554432\nlog_segment_bytes = 8388608\nport = 7100";
+            let said = self.ok(n, &typed.replace("port = 7100", small));
+            if section == "The first master" {
+                token = self.token_in(&said);
+            }
+        }
+        token
+    }
+
+    /// Three machines with the servers of the deployment page.
+    fn deployed(page: &Page) -> Machines {
+        let machines = Machines::new();
+        let token = machines.install(1, page, None);
+        for n in [2, 3] {
+            machines.install(n, page, Some(token.as_str()));
+        }
+
+        let up = |what: &str| {
+            let said = machines.type_on(1, &format!("CAIRN_CLUSTER={ADMINISTRATOR} cairn admin {what}"));
+            String::from_utf8_lossy(&said.stdout).into_owned()
+        };
+        until("six stores do not come", || up("servers").matches(" up ").count() == 6);
+        until("three masters do not vote", || up("status").matches("follower").count() == 2);
+        machines
+    }
+
     /// That is its master.
     fn stop_first_service(&self, n: usize) {
         let pids = std::fs::read_to_string(self.home(n).join("pids")).unwrap();
@@ -146,42 +205,10 @@ fn the_commands_of_the_deployment_page_make_a_cluster() {
         return;
     }
     let page = Page::read(include_str!("../../../../docs/deploy.md"));
-    let machines = Machines::new();
-    let ok = |n: usize, typed: &str| {
-        let out = machines.type_on(n, typed);
-        let said = String::from_utf8([out.stdout, out.stderr].concat()).unwrap();
-        assert!(out.status.success(), "machine {n}: {typed}\n{said}");
-        said
-    };
-    let mut token = String::new();
-    for n in 1..=3 {
-        let masters = if n == 1 { "The first master" } else { "The other masters" };
-        for section in ["Every machine", "Masters", masters, "Chunkservers"] {
-            let typed = page.section(section);
-            assert!(!typed.is_empty(), "{section}");
-            // The values that differ between machines, according to the comments on the page. Here all stores
-            // share one disk.
-            let typed = typed.replace("\"r1\"", &format!("\"r{n}\"")).replace("TOKEN", &token);
-            let typed = ["listen = \"10.0.0.", "bind = \"10.0.0."]
-                .iter()
-                .fold(typed, |typed, own| typed.replace(&format!("{own}1"), &format!("{own}{n}")));
-            let small = "segment_bytes = 33554432\nlog_segment_bytes = 8388608\nport = 7100";
-            let said = ok(n, &typed.replace("port = 7100", small));
-            if section == "The first master" {
-                let is_token = |line: &&str| line.starts_with(&machines.net) && line.contains('/');
-                token = said.lines().find(is_token).unwrap().to_owned();
-            }
-        }
-    }
-    let up = |what: &str| {
-        let said = machines.type_on(1, &format!("CAIRN_CLUSTER={ADMINISTRATOR} cairn admin {what}"));
-        String::from_utf8_lossy(&said.stdout).into_owned()
-    };
-    until("six stores do not come", || up("servers").matches(" up ").count() == 6);
-    until("three masters do not vote", || up("status").matches("follower").count() == 2);
-    ok(1, &page.section("Clients"));
+    let machines = Machines::deployed(&page);
+    machines.ok(1, &page.section("Clients"));
     let client = page.section("On the client");
-    ok(2, &client);
+    machines.ok(2, &client);
     let read = machines.type_on(2, &client.replace("cairn put /etc/hostname", "cairn cat"));
     assert!(read.status.success(), "{read:?}");
     assert_eq!(

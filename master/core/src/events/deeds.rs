@@ -293,6 +293,9 @@ fn mutation_action(mutation: &Mutation) -> Option<AuditedAction> {
         Mutation::AdoptPolicy { files, .. } => {
             action("POLICY_APPLIED", "", APPLY, format!("the policy to {} existing files", files.len()))
         }
+        Mutation::DrainStore { store, on } => {
+            action("DRAIN", store, switch(*on), format!("the drain of {store}"))
+        }
         Mutation::Drain { server, on } => {
             action("DRAIN", server, switch(*on), format!("the drain of {server}"))
         }

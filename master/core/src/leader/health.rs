@@ -552,9 +552,9 @@ impl<'a> HealthCheck<'a> {
         let most = view.corrupt_counts.values().map(|(copies, _)| *copies).max()?;
         let (severity, remedy) = if most >= CORRUPT_COPIES_MAX {
             let bad = view.corrupt_counts.iter().filter(|(_, (copies, _))| *copies >= CORRUPT_COPIES_MAX);
-            let server = self.server_argument(bad.map(|(id, _)| *id));
+            let store = sole_id_or(bad.map(|(id, _)| *id), "STORE");
             let remedy = format!(
-                "A disk has damaged several chunks within a day. Cairn replaces the copies. Replace the disk: `cairn admin drain {server}` moves the data of its server away first."
+                "A disk has damaged several chunks within a day. Cairn replaces the copies. Replace the disk: `cairn admin drain {store}` moves its data away first."
             );
             (Severity::Critical, remedy)
         } else {

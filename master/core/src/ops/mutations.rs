@@ -231,6 +231,9 @@ impl Mutations<'_> {
             Mutation::Maintain { server, ms } => {
                 self.storage.stores_mut().set_maintenance(*server, *ms, self.step.clock_ns)
             }
+            Mutation::DrainStore { store, on } => {
+                self.storage.stores_mut().drain_store(self.step.rules, *store, *on)
+            }
             Mutation::Drain { server, on } => self.storage.stores_mut().drain(*server, *on),
             Mutation::AcceptSize { voters } => {
                 let size = voters.map(|voters| self.contents().cluster_size(voters));

@@ -344,6 +344,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
         }
         Mutation::AdoptPolicy { .. } => not_for_limited(Need::Admin).requires(Feature::Tiers),
         Mutation::MaintainMaster { .. } => not_for_limited(Need::Admin).requires(Feature::MasterMaintenance),
+        Mutation::DrainStore { .. } => not_for_limited(Need::Admin).requires(Feature::StoreDrains),
         Mutation::Drain { .. } | Mutation::Maintain { .. } => not_for_limited(Need::Admin),
         Mutation::AcceptSize { .. } => not_for_limited(Need::Admin).requires(Feature::AcceptSize),
         Mutation::DeclareLost { .. } | Mutation::Forget { .. } => {

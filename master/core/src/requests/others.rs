@@ -112,6 +112,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         MasterRequest::Stop { who: None, .. } => not_for_limited(Need::Member),
         MasterRequest::Locks { .. } | MasterRequest::StoreDetails { .. } => admin_query(State),
         MasterRequest::Repairs
+        | MasterRequest::StoreDrains
         | MasterRequest::Drains
         | MasterRequest::Maintenance
         | MasterRequest::Stops

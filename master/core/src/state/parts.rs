@@ -270,6 +270,8 @@ pub(crate) enum Part {
     Lifecycles(Vec<(FileId, Lifecycle)>),
     /// Empty before `Feature::LifecycleForms`.
     LifecycleForms(Vec<(FileId, Arc<LifecycleForm>)>),
+    /// Empty before `Feature::StoreDrains`.
+    DrainingStores(Vec<(StoreId, ())>),
 }
 
 pub(crate) fn rows_of<'a, K: Clone + 'a, V: 'a>(

@@ -291,6 +291,30 @@ fn coded() -> Converting {
     c
 }
 
+#[test]
+fn the_strip_of_a_drained_disk_stays_until_another_disk_of_its_server_has_it() {
+    let mut d = with_racks(&["r"; 6]);
+    let replicas = add_file(&mut d, "/f", LENGTH);
+    let handle = replicas.handle;
+    let mut c = Converting::begin(d, replicas, "4+2");
+    c.build(0..6);
+    assert!(c.ask_for_switch().is_ok());
+
+    let old = c.stores[0];
+    let mut disk = register(6, "r", 0);
+    disk.server_uuid = c.d.state.storage().store(old).unwrap().register.server_uuid;
+    c.d.apply(Command::Register(disk));
+    c.d.mutate(Mutation::DrainStore { store: old, on: true });
+    c.d.apply(c.d.planned(handle));
+    let building = c.d.state.storage().config(handle).unwrap();
+    assert_eq!(building.members, c.stores);
+
+    c.epoch = building.epoch;
+    c.report(StoreId(7), JobReport::Built);
+    c.stores[0] = StoreId(7);
+    assert_eq!(c.d.state.storage().config(handle).unwrap().members, c.stores);
+}
+
 /// Like `survey`, with the first strip removed this many epochs after the switch to strips.
 fn survey_with_removal(c: &Converting, lost: &[StoreId], epochs: u64) -> StoreSurvey {
     let mut survey = survey(c, lost);

@@ -1,7 +1,8 @@
 //! Fetches the dashboard's data from the leader like any client, so that all masters show the same page.
 
 use super::view::{
-    AdminState, ChunkRow, ClusterReport, FilesView, NoReport, PathContent, RestrictedParts, View,
+    AdminState, AdminSubject, ChunkRow, ClusterReport, FilesView, NoReport, PathContent, RestrictedParts,
+    View,
 };
 use crate::server::Master;
 use common::limits::{LAYOUT_PAGE_MAX, LIST_PAGE_MAX};
@@ -12,7 +13,7 @@ use common::wire::figures::clients::ClientLoad;
 use common::wire::figures::{FIGURES_MS, StoreHistory};
 use common::wire::health::events::{Event, EventQuery};
 use common::wire::space::SizedEntry;
-use common::{ChunkHandle, FileId, Refusal, ServerId, StoreId, no_leader};
+use common::{ChunkHandle, FileId, Refusal, StoreId, no_leader};
 use common_net::{Masters, Wait};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +42,7 @@ struct ReplyCache {
     view: Cached<Arc<View>>,
     store_histories: Cached<Vec<StoreHistory>>,
     largest_entries: Cached<Vec<SizedEntry>>,
-    admin_states: Cached<BTreeMap<ServerId, AdminState>>,
+    admin_states: Cached<BTreeMap<AdminSubject, AdminState>>,
 }
 
 /// A cached value with its expiry time.
@@ -202,8 +203,8 @@ impl DataSource {
 
     async fn admin_states(
         &self,
-        kept: &mut Cached<BTreeMap<ServerId, AdminState>>,
-    ) -> Result<BTreeMap<ServerId, AdminState>, String> {
+        kept: &mut Cached<BTreeMap<AdminSubject, AdminState>>,
+    ) -> Result<BTreeMap<AdminSubject, AdminState>, String> {
         if let Some(admin_states) = kept.get() {
             return Ok(admin_states);
         }
@@ -212,10 +213,19 @@ impl DataSource {
         let (MasterReply::Drains(drains), MasterReply::Maintained(maintained)) = asked else {
             return unexpected();
         };
-        let drains = drains.into_iter().map(|item| (item.server, AdminState::Drain));
+        let drains = drains.into_iter().map(|item| (AdminSubject::Server(item.server), AdminState::Drain));
+        // A leader of an earlier build refuses this request, and has no such drains.
+        let disks = match self.query(MasterRequest::StoreDrains).await {
+            Ok(MasterReply::StoreDrains(disks)) => disks,
+            _ => vec![],
+        };
+        let drains =
+            drains.chain(disks.iter().map(|item| (AdminSubject::Store(item.store), AdminState::Drain)));
+
         // A server whose maintenance has expired counts as a normal one.
         let maintained = maintained.into_iter().filter(|item| item.left_ms > 0);
-        let admin_states = drains.chain(maintained.map(|item| (item.server, AdminState::Maintenance)));
+        let admin_states =
+            drains.chain(maintained.map(|item| (AdminSubject::Server(item.server), AdminState::Maintenance)));
         Ok(kept.put(admin_states.collect(), ADMIN_STATES_TTL))
     }
 

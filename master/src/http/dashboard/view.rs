@@ -46,6 +46,13 @@ pub enum AdminState {
     Drain,
 }
 
+/// What an `AdminState` is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AdminSubject {
+    Server(ServerId),
+    Store(StoreId),
+}
+
 /// The leading master's report on the cluster.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterReport {
@@ -58,8 +65,8 @@ pub struct ClusterReport {
     /// The stores that are not declared lost.
     pub stores: Vec<StoreInfo>,
     pub hosts: BTreeMap<StoreId, String>,
-    /// Servers that are draining or in maintenance.
-    pub admin_states: BTreeMap<ServerId, AdminState>,
+    /// Servers and stores that are draining, and servers in maintenance.
+    pub admin_states: BTreeMap<AdminSubject, AdminState>,
     /// The last two reports of the stores.
     pub store_histories: Vec<StoreHistory>,
     /// The load of the last day, each minute with its age.
@@ -230,7 +237,8 @@ impl ClusterReport {
 
     /// The state of a store in a word, and whether it needs attention.
     pub fn state_of(&self, store: &StoreInfo) -> (&'static str, bool) {
-        match (store.up, store.doubted, self.admin_states.get(&store.server)) {
+        let subjects = [AdminSubject::Server(store.server), AdminSubject::Store(store.store)];
+        match (store.up, store.doubted, subjects.iter().find_map(|subject| self.admin_states.get(subject))) {
             (false, _, Some(AdminState::Maintenance)) => ("maintenance", false),
             (false, ..) => ("down", true),
             (true, true, _) => ("suspected", true),
@@ -378,9 +386,11 @@ mod tests {
     fn a_server_that_an_administrator_has_stopped_needs_no_attention() {
         let mut found = ClusterReport::default();
         assert_eq!([true, false].map(|up| found.state_of(&store(up))), [("up", false), ("down", true)]);
-        found.admin_states.insert(ServerId(1), AdminState::Maintenance);
+        found.admin_states.insert(AdminSubject::Store(store(true).store), AdminState::Drain);
+        assert_eq!(found.state_of(&store(true)), ("draining", false));
+        found.admin_states.insert(AdminSubject::Server(ServerId(1)), AdminState::Maintenance);
         assert_eq!(found.state_of(&store(false)), ("maintenance", false));
-        found.admin_states.insert(ServerId(1), AdminState::Drain);
+        found.admin_states.insert(AdminSubject::Server(ServerId(1)), AdminState::Drain);
         assert_eq!([true, false].map(|up| found.state_of(&store(up))), [("draining", false), ("down", true)]);
     }
 }

@@ -135,16 +135,20 @@ pub(crate) fn place_within(
     }
 
     if chosen.len() < request.replicas && step.has(Feature::DrainsFillIn) {
-        // Skip drained servers that are empty already: an administrator may remove them at any moment.
-        let has_chunks = |server: ServerId| {
-            let is_there = |id: &StoreId| storage.store(*id).is_some_and(|store| store.server == server);
+        // Skip drained servers and stores that are empty already: an administrator may remove them at any
+        // moment.
+        let has_chunks = |drained: StoreId, server: ServerId| {
+            let is_alone = storage.stores.has_own_drain(drained);
+            let is_there = |id: &StoreId| {
+                *id == drained || !is_alone && storage.store(*id).is_some_and(|store| store.server == server)
+            };
             storage.chunks.sets().any(|(holders, _)| holders.stores().iter().any(is_there))
         };
         choose_stores(
             storage,
             step,
             request,
-            &stores(true).filter(|(_, s)| has_chunks(s.server)).collect::<Vec<_>>(),
+            &stores(true).filter(|(id, s)| has_chunks(*id, s.server)).collect::<Vec<_>>(),
             &mut chosen,
         );
     }

@@ -59,6 +59,7 @@ impl StorageBuilder {
             Part::NextAttempt(next) => self.repairs.next_attempt = next,
             Part::OldCopies(list) => self.removals.old_copies.extend(list),
             Part::DrainingServers(list) => self.stores.draining.extend(list),
+            Part::DrainingStores(list) => self.stores.draining_stores.extend(list),
             Part::MovingChunks(list) => self.repairs.moves.extend(list),
             Part::MaintainedServers(list) => self.stores.maintained_servers.extend(list),
             Part::AcceptedSize(size) => self.stores.accepted_size = Some(size),

@@ -1,6 +1,7 @@
 //! Owns `Stores`: the stores, their chunkservers, and their leases, which are called sessions in the code. It
 //! knows nothing of chunks or files, and no code outside this folder can change it but by its methods.
 
+mod drains;
 pub(crate) mod fullness;
 pub(crate) mod labels;
 mod outages;
@@ -95,6 +96,8 @@ pub(crate) struct StoreTables {
     /// The last position of its log that each store has reported, and the lease under which it did.
     pub log_positions: OrdMap<StoreId, (SessionId, u64)>,
     pub draining: SmallMap<ServerId, ()>,
+    /// Stores with a drain of their own, which follows them to another server.
+    pub draining_stores: SmallMap<StoreId, ()>,
     /// Servers in maintenance, and the log time at which that ends.
     pub maintained_servers: SmallMap<ServerId, u64>,
     /// Masters in maintenance, and the log time at which that ends.

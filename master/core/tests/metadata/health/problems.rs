@@ -150,8 +150,8 @@ fn commands_in_remedies_are_complete() {
         corrupt_counts: [(StoreId(1), (copies, HOUR)), (StoreId(2), (3, HOUR))].into(),
         ..without(&[])
     };
-    has(&corrupt(1), "CORRUPTION", "drain cs2");
-    has(&corrupt(3), "CORRUPTION", "drain SERVER");
+    has(&corrupt(1), "CORRUPTION", "drain s2");
+    has(&corrupt(3), "CORRUPTION", "drain STORE");
     let masters = |silent: &[u64], different: &[u64]| {
         let of = |id: u64| MasterView {
             silent_ms: silent.contains(&id).then_some(HOUR),

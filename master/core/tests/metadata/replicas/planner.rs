@@ -1,6 +1,7 @@
 //! The planner's steps, and the entry that swaps one replica for another.
 
 mod balance;
+mod disks;
 mod old_copies;
 mod wishes;
 

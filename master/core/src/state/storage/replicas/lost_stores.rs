@@ -13,7 +13,7 @@ impl Storage {
     /// # Errors
     /// The store is unknown, has a lease, or is a replica of a chunk.
     pub fn may_forget_store(&self, store: StoreId) -> Answer<()> {
-        let about = format_args!("{store} is in service; drain its server instead");
+        let about = format_args!("{store} is in service; drain it instead");
         require(self.stores.find(store)?.session().is_none(), Code::StoreInUse, about)?;
         // Count by replica set: the leader answers this between heartbeats, and may have millions of chunks.
         let mut chunks = 0;

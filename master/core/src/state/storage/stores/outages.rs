@@ -1,5 +1,5 @@
-//! The announcements of administrators: servers that are drained or in maintenance, stores that never come
-//! back, and a cluster that is small on purpose. `replicas` draws the consequences for chunks.
+//! The announcements of administrators: servers in maintenance, stores that never come back, and a cluster
+//! that is small on purpose. `replicas` draws the consequences for chunks.
 
 use super::{AcceptedClusterSize, StoreRecord, Stores};
 use crate::state::storage::Storage;
@@ -9,18 +9,6 @@ use common::wire::client_master::MasterReply;
 use common::{Code, Feature, Refusal, Rules, ServerId, StoreId};
 
 impl Stores {
-    /// Begins or ends the drain of a server. A repetition has no effect.
-    pub(crate) fn drain(&mut self, server: ServerId, on: bool) -> Answer<MasterReply> {
-        require(self.has_stores(server), Code::NoSuchStore, server)?;
-        self.pools.clear();
-        if on {
-            self.tables.draining.insert(server, ())
-        } else {
-            self.tables.draining.remove(&server)
-        };
-        Ok(MasterReply::Done)
-    }
-
     /// Announces that a server may be down for this many milliseconds, during which its replicas are not
     /// replaced. 0 ends the maintenance.
     pub(crate) fn set_maintenance(
@@ -72,11 +60,6 @@ impl Stores {
         until.is_some_and(|until| *until > now_ns)
     }
 
-    /// Whether a store is on a server that is being drained.
-    pub fn is_drained(&self, store: StoreId) -> bool {
-        self.get(&store).is_some_and(|s| self.tables.draining.contains_key(&s.server))
-    }
-
     /// Declares a store lost, which is final. A repetition has no effect.
     pub(crate) fn declare_lost(&mut self, store: StoreId) -> Answer<MasterReply> {
         if self.find(store)?.session().is_some() {
@@ -108,10 +91,13 @@ impl Stores {
         let known = self.find(store)?;
         require(known.session().is_none(), Code::StoreInUse, store)?;
         let server = known.server;
+
         self.remove_record(store);
         self.tables.details.remove(&store);
         self.tables.log_positions.remove(&store);
         self.tables.labels.remove(&store);
+        self.tables.draining_stores.remove(&store);
+
         // Count the store as lost, so that its pending deletions are discarded.
         self.tables.declared_lost.insert(store, ());
         if !self.has_stores(server) {
@@ -129,12 +115,6 @@ impl Stores {
 }
 
 impl Storage {
-    /// The servers that are being drained. The state also keeps entries of servers whose stores belong to
-    /// others now.
-    pub fn draining(&self) -> impl Iterator<Item = ServerId> {
-        self.stores.tables.draining.keys().copied().filter(|server| self.stores.has_stores(*server))
-    }
-
     pub fn is_declared_lost(&self, store: StoreId) -> bool {
         self.stores.is_declared_lost(store)
     }

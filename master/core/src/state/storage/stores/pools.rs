@@ -76,7 +76,7 @@ impl Stores {
     pub(crate) fn is_in_pool(&self, id: StoreId, store: &StoreRecord, label: &str) -> bool {
         store.session().is_some()
             && FillLimit::Ordinary.admits(store.register.capacity, store.register.used, 0)
-            && !self.tables.draining.contains_key(&store.server)
+            && !self.is_drained(id)
             && self.is_in_label(id, label)
     }
 

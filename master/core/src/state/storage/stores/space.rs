@@ -36,11 +36,9 @@ impl Stores {
     /// The stores on which new chunks with this policy can be placed, if they have space.
     fn stores_for<'a>(&'a self, policy: &'a Policy) -> impl Iterator<Item = &'a StoreRecord> {
         let label = policy.label.as_deref().unwrap_or("");
-        let is_in_use = |store: &StoreRecord| {
-            store.session().is_some() && !self.tables.draining.contains_key(&store.server)
-        };
+        let is_in_use = |id: StoreId, store: &StoreRecord| store.session().is_some() && !self.is_drained(id);
         self.all()
-            .filter(move |(id, store)| is_in_use(store) && self.is_in_label(*id, label))
+            .filter(move |(id, store)| is_in_use(*id, store) && self.is_in_label(*id, label))
             .map(|(_, store)| store)
     }
 
