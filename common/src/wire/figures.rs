@@ -1,6 +1,7 @@
 //! Reports of stores on their load, and the history of these reports, which the leading master keeps.
 
 pub mod clients;
+pub mod trends;
 
 use crate::StoreId;
 use crate::metrics::BUCKETS;

@@ -1,30 +1,44 @@
-//! The dashboard: a page for browsers that shows whether data is safe, and what to do if it is not. It only
-//! reads. The page is made in three steps: `source` asks the leading master as any client does, `view` draws
-//! conclusions, and `page` turns them into HTML.
+//! The dashboard: pages for browsers that show whether data is safe, what to do if it is not, and what has
+//! happened in the last day. It only reads. A page is made in three steps: `source` asks the leading master as
+//! any client does, `view` and `episodes` draw conclusions, and the module of its subject turns them into HTML.
 
-mod activity;
+mod charts;
+mod clients;
+mod episodes;
+mod events;
 mod files;
+mod frame;
 mod guard;
 mod page;
+mod query;
+mod servers;
 mod source;
+mod tenants;
 mod view;
 
-use super::html::STYLE;
 use crate::server::Master;
+use common::ServerId;
 use common_net::http::{Request, Response};
+use frame::Tab;
 use guard::Visitor;
+use query::Query;
 use source::DataSource;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 /// Browsers run and load nothing but the files of this server, whatever a name or message contains.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
-                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+                      base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
-/// Shown to visitors who may not see names of files and clients.
-const NAMES_HIDDEN_NOTICE: &str = "Files, events and clients are shown only to root, to the user as which this master runs, and to visitors \
-                        with the password. To have one, set `http_token_file` in the master's configuration.";
+const STYLE: &str = concat!(include_str!("html/style.css"), include_str!("dashboard/dashboard.css"));
+
+/// What a path leads to.
+enum Resource {
+    Page(Tab),
+    /// A content type, and the content.
+    File(&'static str, &'static str),
+}
 
 pub struct Dashboard {
     listen_addr: SocketAddr,
@@ -41,26 +55,25 @@ impl Dashboard {
     /// Answers a request; `None` if it is not for the dashboard. `master` is missing until the master has
     /// read its state. Blocks on the leader, so it must run on a blocking thread of a Tokio runtime.
     pub fn answer(&self, request: &Request, master: Option<&Master>) -> Option<Response> {
-        let file = match request.path.as_str() {
-            "/" | "/files" | "/events" | "/clients" => None,
-            "/dashboard.js" => Some(("text/javascript", include_str!("dashboard/dashboard.js"))),
-            "/dashboard.css" => Some(("text/css", STYLE)),
-            "/dashboard.svg" => Some(("image/svg+xml", include_str!("dashboard/dashboard.svg"))),
-            _ => return None,
+        let resource = match request.path.as_str() {
+            "/dashboard.js" => Resource::File("text/javascript", include_str!("dashboard/dashboard.js")),
+            "/dashboard.css" => Resource::File("text/css", STYLE),
+            "/dashboard.svg" => Resource::File("image/svg+xml", include_str!("dashboard/dashboard.svg")),
+            path => Resource::Page(Tab::at(path)?),
         };
 
         let mut response =
-            match (guard::admit(request, self.listen_addr, self.token_file.as_deref()), file, master) {
+            match (guard::admit(request, self.listen_addr, self.token_file.as_deref()), resource, master) {
                 (Err(refusal), ..) => refusal,
-                (Ok(_), Some((kind, text)), _) => Response::new(200, kind, text),
-                (Ok(_), None, None) => {
+                (Ok(_), Resource::File(kind, text), _) => Response::new(200, kind, text),
+                (Ok(_), Resource::Page(_), None) => {
                     Response::text(503, "this master still reads its state; try again soon")
                 }
-                (Ok(visitor), None, Some(master)) => {
+                (Ok(visitor), Resource::Page(tab), Some(master)) => {
                     // A cluster that accepts callers without a certificate reveals its file names to anybody
                     // anyway.
                     let sees_names = visitor == Visitor::Trusted || master.credentials.accept_plain();
-                    let (status, page) = self.html(request, master, sees_names);
+                    let (status, page) = self.html(request, tab, master, sees_names);
                     Response::new(status, "text/html; charset=utf-8", page)
                 }
             };
@@ -70,18 +83,35 @@ impl Dashboard {
         Some(response)
     }
 
-    fn html(&self, request: &Request, master: &Master, sees_names: bool) -> (u16, String) {
+    fn html(&self, request: &Request, tab: Tab, master: &Master, sees_names: bool) -> (u16, String) {
+        if tab.needs_names() && !sees_names {
+            return (403, frame::document("Cairn", tab, &frame::names_hidden_section()));
+        }
+
         let source = self.source.get_or_init(|| DataSource::new(master));
         let runtime = tokio::runtime::Handle::current();
-        let page = match request.path.as_str() {
-            "/" => {
-                let view = runtime.block_on(source.view(&master.master_addrs()));
-                if sees_names { page::page(&view) } else { page::page(&view.without_names()) }
+        let query = Query(&request.query);
+        let view = || {
+            let view = runtime.block_on(source.view(&master.master_addrs(), master.leader.wall_ns()));
+            if sees_names { view } else { Arc::new(view.without_names()) }
+        };
+
+        let page = match tab {
+            Tab::Overview => page::report_page(&view(), tab, &|found| page::overview(found, query)),
+            Tab::Servers => {
+                page::report_page(&view(), tab, &|found| match query.field("id").parse::<u32>().map(ServerId)
+                {
+                    Ok(id) => servers::server_page(found, id, &runtime.block_on(source.histories_of(id))),
+                    Err(_) => servers::servers_page(found, query),
+                })
             }
-            _ if !sees_names => return (403, page::forbidden_page()),
-            "/events" => activity::events_page(&runtime.block_on(source.events())),
-            "/clients" => activity::clients_page(&runtime.block_on(source.clients())),
-            _ => {
+            Tab::Tenants => page::report_page(&view(), tab, &|_| {
+                let lists = runtime.block_on(source.tenants());
+                tenants::tenants_page(&lists, query)
+            }),
+            Tab::Events => page::report_page(&view(), tab, &|found| events::events_page(found, query)),
+            Tab::Clients => page::report_page(&view(), tab, &|found| clients::clients_page(found, query)),
+            Tab::Files => {
                 let path = files::path_in_query(&request.query).unwrap_or_else(|| b"/".to_vec());
                 files::files_page(&runtime.block_on(source.files(path)))
             }

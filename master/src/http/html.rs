@@ -4,8 +4,6 @@
 pub mod chart;
 pub mod text;
 
-use common::wire::health::Severity;
-use common::wire::health::events::{Event, EventKind};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 pub const STYLE: &str = include_str!("html/style.css");
@@ -28,7 +26,22 @@ pub fn report(title: &str, content: &Markup) -> String {
             }
         }
     };
-    page.into_string()
+    escape_direction_controls(&page.into_string())
+}
+
+/// Spells out the invisible characters that change the direction of text or end its paragraph. Whole pages pass
+/// through here, so that no name can be overlooked.
+pub fn escape_direction_controls(page: &str) -> String {
+    let mut escaped = String::with_capacity(page.len());
+    for c in page.chars() {
+        match c {
+            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+                escaped.extend(c.escape_unicode())
+            }
+            _ => escaped.push(c),
+        }
+    }
+    escaped
 }
 
 /// Renders text, with the parts between backquotes as code.
@@ -43,25 +56,4 @@ pub fn with_code_spans(text: &str) -> Markup {
 /// A definition list of names and values.
 pub fn definition_list(facts: &[(&str, String)]) -> Markup {
     html! { dl.facts { @for (name, value) in facts { div { dt { (name) } dd.item { (value) } } } } }
-}
-
-/// A table of events, in this order.
-pub fn events_table<'a>(events: impl Iterator<Item = &'a Event>) -> Markup {
-    let class = |kind| match kind {
-        EventKind::ProblemBegan(Severity::Critical) => "at-risk",
-        EventKind::ProblemBegan(Severity::Warning) | EventKind::Refusal => "reduced",
-        EventKind::ProblemEnded => "safe",
-        EventKind::Cluster | EventKind::Change | EventKind::Access => "",
-    };
-    html! {
-        table.story {
-            @for Event { wall_ns, note, .. } in events {
-                tr {
-                    td.time { (text::time(*wall_ns)) }
-                    td.state { span class=(class(note.kind)) { (note.kind.text()) } }
-                    td.item { (note.to_string()) }
-                }
-            }
-        }
-    }
 }

@@ -9,6 +9,7 @@ use common::wire::figures::clients::{
 use common::wire::health::events::one_line;
 use common::{PeerIdentity, Principal};
 use common_net::Peer;
+use master_core::events::ClientTally;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -55,14 +56,23 @@ pub struct PeerConn {
 struct ConnectionUsage {
     last_request: Instant,
     meter: LoadMeter,
+    /// The load that no `ClientTally` has yet.
+    untallied: IoCounts,
     process: Option<Process>,
+}
+
+impl ConnectionUsage {
+    fn add(&mut self, second: u64, counts: IoCounts) {
+        self.meter.add(second, counts);
+        self.untallied = self.untallied.plus(counts);
+    }
 }
 
 impl PeerConn {
     pub fn on_request(&self, received: Instant) {
         let mut usage = self.usage.lock();
         usage.last_request = received;
-        usage.meter.add(
+        usage.add(
             (received - self.clock_origin).as_secs(),
             IoCounts { master_requests: 1, ..IoCounts::default() },
         );
@@ -74,7 +84,14 @@ impl PeerConn {
             .map(|text| one_line(&text).chars().take(PROCESS_TEXT_MAX).collect());
         let mut usage = self.usage.lock();
         usage.process = Some(Process { program, host, build, pid: process.pid });
-        usage.meter.add((received - self.clock_origin).as_secs(), IoCounts { master_requests: 0, ..counts });
+        usage.add((received - self.clock_origin).as_secs(), IoCounts { master_requests: 0, ..counts });
+    }
+
+    fn move_load_to(&self, tally: &mut ClientTally) {
+        let Some(client) = self.client() else { return };
+        let mut usage = self.usage.lock();
+        let counts = std::mem::take(&mut usage.untallied);
+        tally.add(client, usage.process.as_ref().map_or("", |process| process.program.as_str()), counts);
     }
 
     /// The time since its last request, in milliseconds.
@@ -116,6 +133,8 @@ struct ConnectionTable {
     /// The load of connections that have just ended. A script can overload the masters with short connections
     /// alone.
     ended_load: BTreeMap<(Option<Principal>, String), LoadMeter>,
+    /// The load of the connections that have ended since the last `take_tally`.
+    tally: ClientTally,
 }
 
 /// Guard that keeps a connection in `Callers` until it is dropped.
@@ -136,6 +155,7 @@ impl Callers {
         let usage = Mutex::new(ConnectionUsage {
             last_request: Instant::now(),
             meter: LoadMeter::default(),
+            untallied: IoCounts::default(),
             process: None,
         });
         let connected = Arc::new(PeerConn { peer: peer.clone(), clock_origin: self.clock_origin, usage });
@@ -166,6 +186,14 @@ impl Callers {
             idle_ms: connected.idle_ms(),
         };
         plain.take(LIST_PAGE_MAX as usize).map(shown).collect()
+    }
+
+    /// The load of all clients since the last call.
+    pub fn take_tally(&self) -> ClientTally {
+        let mut table = self.table.lock();
+        let mut tally = std::mem::take(&mut table.tally);
+        table.open.values().for_each(|connected| connected.move_load_to(&mut tally));
+        tally
     }
 
     /// The busiest clients, without their names.
@@ -208,6 +236,7 @@ impl Drop for ConnectionGuard {
         let mut table = self.callers.table.lock();
         let now = self.callers.clock_origin.elapsed().as_secs();
         table.open.remove(&self.number);
+        self.connected.move_load_to(&mut table.tally);
         let Some(client) = self.connected.client() else { return };
         if table.ended_load.len() >= ENDED_CLIENTS_MAX && !table.ended_load.contains_key(&client) {
             table.ended_load.retain(|_, meter| !meter.is_expired(now));

@@ -74,6 +74,18 @@ impl LoadHistories {
         stores.iter().map(|(&store, samples)| StoreHistory { store, samples: recent(samples) }).collect()
     }
 
+    /// The reports of these stores, which share `FIGURES_SAMPLES_MAX` equally.
+    pub fn of_stores(&self, selected: &[StoreId], now: Instant) -> Vec<StoreHistory> {
+        let stores = self.0.lock();
+        let history = |store: &StoreId| {
+            let kept =
+                samples_older_than(stores.get(store)?, 0, now).take(FIGURES_SAMPLES_MAX / selected.len());
+            let samples = kept.map(|(age, sample)| (age, sample.figures)).collect();
+            Some(StoreHistory { store: *store, samples })
+        };
+        selected.iter().filter_map(history).collect()
+    }
+
     /// The latest reports that are older than this, at most `limit` of each store, and `FIGURES_SAMPLES_MAX`
     /// in all. Stores that are not listed any more are forgotten.
     pub fn older_than(

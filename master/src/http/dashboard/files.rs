@@ -1,10 +1,9 @@
 //! The pages about files and directories: names, sizes and chunks, but no contents.
 
-use super::page::{Tab, document, usage_bar};
+use super::frame::{Tab, document, usage_bar};
 use super::view::{ChunkRow, FilesView, PathContent};
-use crate::http::html::text::{age, bytes, counted, name, with_commas};
+use crate::http::html::text::{bytes, counted, name, with_commas};
 use common::StoreId;
-use common::wire::client_master::snapshots::MirrorStatus;
 use common::wire::space::SizedEntry;
 use maud::{Markup, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
@@ -43,7 +42,7 @@ fn breadcrumbs(path: &[u8]) -> Markup {
                 Some(((last, _), above)) => {
                     a href="/files" { "/" } " "
                     @for (step, path) in above { a href=(link(path)) { (step) } " / " }
-                    (last)
+                    bdi { (last) }
                 }
             }
         }
@@ -76,28 +75,8 @@ pub fn directory_table(path: &[u8], entries: &[SizedEntry], more: bool) -> Marku
     }
 }
 
-pub fn mirrors_section(mirrors: &[MirrorStatus]) -> Markup {
-    html! {
-        section hidden[mirrors.is_empty()] {
-            @if !mirrors.is_empty() {
-                h2 { "Mirrors" }
-                table.files {
-                    thead { tr { th { "Directory" } th { "Role" } th { "Other side" } th.number { "Age of the copy" } } }
-                    @for status in mirrors {
-                        tr {
-                            td.item { a href=(link(&status.path)) { (name(&status.path)) } }
-                            td { (status.mirror.role.name()) }
-                            td.item { (name(status.mirror.peer_name.as_bytes())) }
-                            td.number {
-                                @if status.latest.is_some() { (age(status.age_ms)) } @else { "none yet" }
-                                @if status.is_late() { ", late" }
-                            }
-                        }
-                    }
-                }
-            }
-        }
-    }
+pub fn path_link(path: &[u8]) -> Markup {
+    html! { a href=(link(path)) { (name(path)) } }
 }
 
 fn chunks_table(length: u64, chunks: &[ChunkRow], count: u32) -> Markup {

@@ -1,110 +1,98 @@
-//! Renders the dashboard as HTML. `maud` escapes all strings, including file names.
+//! Renders the overview, and the frame of all pages that show the leader's report. `maud` escapes all strings.
 
+use super::frame::{Tab, class_of, document, names_hidden_section, usage_bar};
+use super::query::Query;
 use super::view::{ClusterReport, NoReport, Safety, View, safety, title_of};
-use super::{NAMES_HIDDEN_NOTICE, activity, files};
-use crate::http::html::text::{age, bytes, counted, duration, number, with_commas};
+use super::{charts, clients, events, files, servers};
+use crate::http::html::text::{age, bytes, counted, number, with_commas};
 use crate::http::html::with_code_spans;
 use common::load::Load;
-use common::wire::StoreInfo;
 use common::wire::client_master::RepairItem;
 use common::wire::erasure::ErasureReport;
-use common::wire::health::{Problem, Severity};
+use common::wire::health::Problem;
 use common::wire::space::Accounts;
-use maud::{DOCTYPE, Markup, html};
+use maud::{Markup, html};
 
 /// A problem is marked as new for this time, in milliseconds.
 const NEW_PROBLEM_MS: u64 = 60_000;
-const STORE_ROWS_MAX: usize = 200;
 
-/// The pages in the navigation bar.
-#[derive(Clone, Copy, PartialEq)]
-pub enum Tab {
-    Overview,
-    Files,
-    Events,
-    Clients,
-    None,
-}
-
-/// The main page. Its parts always have the same order and number while there is a leader, so that the
-/// browser replaces only those that have changed.
-pub fn page(view: &View) -> String {
-    let content = match &view.report {
-        Ok(found) => html! {
-            (safety_section(found))
-            (problems_section(&found.health.problems, found.stores.iter().any(|store| found.state_of(store).1)))
-            div.halves { (space_section(found)) (repair_section(found)) }
-            @match &found.restricted {
-                Some(restricted) => {
-                    div.halves {
-                        (activity::latest_events(&restricted.events))
-                        section { h2 { "Largest directories and files" } (files::directory_table(b"/", &restricted.largest_entries, false)) }
-                    }
-                    (files::mirrors_section(&restricted.mirrors))
-                    (activity::busiest_clients(&restricted.clients))
-                }
-                None => { section { p.note { (with_code_spans(NAMES_HIDDEN_NOTICE)) } } }
-            }
-            (activity::load_charts(&found.load_by_minute))
-            (masters_section(found))
-            (servers_section(found))
-        },
-        Err(unknown) => leaderless_page(unknown),
-    };
-
+/// A page about the leader's report, or about the lack of a leader. The parts that `content` makes should
+/// always have the same order and number, so that the browser replaces only those that have changed.
+pub fn report_page(view: &View, tab: Tab, content: &dyn Fn(&ClusterReport) -> Markup) -> String {
     let content = html! {
-        (content)
+        @match &view.report {
+            Ok(found) => {
+                div { @for gap in &found.gaps { section.reduced.item { (gap) } } }
+                (content(found))
+            }
+            Err(unknown) => { (leaderless_page(unknown)) }
+        }
         p.note {
             "Cluster " (view.cluster) ", shown by master " (view.master)
             @if let Some(leader) = view.report.as_ref().ok().and_then(|found| found.leader) {
                 ", led by master " (leader)
             }
+            ". Times are in " span.zone { "UTC" } "."
         }
     };
 
-    let title = match &view.report {
-        Ok(found) if found.health.problems.is_empty() => "Cairn".into(),
-        Ok(found) => format!("({}) Cairn", found.health.problems.len()),
-        Err(_) => "(!) Cairn".into(),
+    let alarm = match &view.report {
+        Ok(found) if found.health.problems.is_empty() => String::new(),
+        Ok(found) => format!("({}) ", found.health.problems.len()),
+        Err(_) => "(!) ".into(),
     };
-    document(&title, Tab::Overview, &content)
+    document(&format!("{alarm}{} – Cairn", tab.title()), tab, &content)
 }
 
-/// The page for a visitor who may not see names.
-pub fn forbidden_page() -> String {
-    document("Cairn", Tab::None, &html! { section { p { (with_code_spans(NAMES_HIDDEN_NOTICE)) } } })
-}
-
-pub fn document(title: &str, tab: Tab, content: &Markup) -> String {
-    let current = |other: Tab| (tab == other).then_some("page");
-    let page = html! {
-        (DOCTYPE)
-        html lang="en" {
-            head {
-                meta charset="utf-8";
-                meta name="viewport" content="width=device-width, initial-scale=1";
-                title { (title) }
-                link rel="icon" href="/dashboard.svg";
-                link rel="stylesheet" href="/dashboard.css";
-                script src="/dashboard.js" defer {}
-                noscript { meta http-equiv="refresh" content="5"; }
-            }
-            body {
-                header {
-                    nav {
-                        a.brand href="/" { img src="/dashboard.svg" alt=""; "Cairn" }
-                        a href="/" aria-current=[current(Tab::Overview)] { "Overview" }
-                        a href="/files" aria-current=[current(Tab::Files)] { "Files" }
-                        a href="/events" aria-current=[current(Tab::Events)] { "Events" }
-                        a href="/clients" aria-current=[current(Tab::Clients)] { "Clients" }
-                    }
-                }
-                main { (content) }
-                p #notice role="status" hidden {}
+pub fn overview(found: &ClusterReport, query: Query) -> Markup {
+    html! {
+        (safety_section(found))
+        (tiles(found))
+        (problems_section(&found.health.problems, found.stores.iter().any(|store| found.state_of(store).1)))
+        @if found.restricted.is_some() { (events::last_day_section(found)) } @else { (names_hidden_section()) }
+        (servers::servers_section(found))
+        (charts::history_section(found, query))
+        div.halves {
+            (space_section(found))
+            (repair_section(found))
+            @if let Some(restricted) = &found.restricted {
+                section { h2 { "Largest directories and files" } (files::directory_table(b"/", &restricted.largest_entries, false)) }
             }
         }
+        @if found.restricted.is_some() { (clients::busiest_section(found)) }
+    }
+}
+
+/// The main figures of the cluster.
+fn tiles(found: &ClusterReport) -> Markup {
+    let masters = found.masters.iter().filter(|(id, _, votes)| !found.state_of_master(*id, *votes).1).count();
+    let disks = found.stores.iter().filter(|store| store.up).count();
+    let (capacity, used) = found.capacity_and_used();
+    let load = found.loads().values().fold(Load::default(), |sum, load| sum.plus(load));
+    let count = |well: usize, all: usize| {
+        let class = if well < all { "answer at-risk" } else { "answer" };
+        html! { p class=(class) { (well) " of " (all) } }
     };
-    page.into_string()
+    html! {
+        div.tiles {
+            section {
+                h2 { "Healthy masters" }
+                (count(masters, found.masters.len()))
+                @if let Some(leader) = found.leader { p.note { "m" (leader) " leads" } }
+            }
+            section {
+                h2 { "Disks up" }
+                (count(disks, found.stores.len()))
+                p.note { "on " (counted(found.servers_and_racks().0, "chunkserver", "chunkservers")) }
+            }
+            section { h2 { "Used space" } p.answer { (bytes(used)) } p.note { "of " (bytes(capacity)) } }
+            section {
+                h2 { "Load" }
+                p.answer { (number(load.bytes() / 1e6)) " MB/s" }
+                p.note { (number(load.operations())) " operations/s" }
+            }
+        }
+    }
 }
 
 /// The page while the masters have no leader: nothing is known then, and nothing is called safe.
@@ -123,14 +111,9 @@ fn leaderless_page(unknown: &NoReport) -> Markup {
 fn safety_section(found: &ClusterReport) -> Markup {
     let chunks = &found.health.chunks;
     let (level, answer) = safety(chunks);
-    let class = match level {
-        Safety::Safe => "safe",
-        Safety::Reduced => "reduced",
-        Safety::AtRisk => "at-risk",
-    };
 
     html! {
-        section class={ "data " (class) } {
+        section class={ "data " (level.class()) } {
             div {
                 h2 { "Is my data safe?" }
                 p.answer { (answer) }
@@ -186,7 +169,7 @@ fn replica_matrix(chunks: &[(u8, u8, u64)]) -> Markup {
 fn problems_section(problems: &[Problem], has_unhealthy_store: bool) -> Markup {
     html! {
         section {
-            h2 { "Problems" }
+            h2 { "Problems now" }
             @if problems.is_empty() {
                 p {
                     @if has_unhealthy_store { "None yet. A server that stays slow for a minute is reported here." }
@@ -194,12 +177,8 @@ fn problems_section(problems: &[Problem], has_unhealthy_store: bool) -> Markup {
                 }
             }
             @for problem in problems {
-                @let class = match problem.severity {
-                    Severity::Warning => "reduced",
-                    Severity::Critical => "at-risk",
-                };
-                article class=(class) {
-                    h3 { (title_of(problem)) }
+                article class=(class_of(problem.severity)) {
+                    h3 { (title_of(&problem.code)) }
                     p.note { (problem.severity.text()) " " (problem.code) " for " (age(problem.ms)) @if problem.ms < NEW_PROBLEM_MS { " (new)" } }
                     @if problem.items.is_empty() { p { "Affected: " (with_commas(problem.count)) } }
                     @else {
@@ -212,87 +191,6 @@ fn problems_section(problems: &[Problem], has_unhealthy_store: bool) -> Markup {
                     p { b { "What to do: " } (with_code_spans(&problem.remedy)) }
                 }
             }
-        }
-    }
-}
-
-fn masters_section(found: &ClusterReport) -> Markup {
-    html! {
-        section {
-            h2 { "Masters" }
-            table.servers {
-                thead { tr { th { "Master" } th { "State" } th { "Address" } } }
-                @for (id, addr, votes) in &found.masters {
-                    @let (state, needs_attention) = found.state_of_master(*id, *votes);
-                    tr {
-                        td.store { "m" (id) }
-                        td.state { span class=(if needs_attention { "at-risk" } else { "safe" }) { (state) } }
-                        td.item data-label="Address" { (addr) }
-                    }
-                }
-            }
-        }
-    }
-}
-
-/// The stores, those that need attention first.
-fn servers_section(found: &ClusterReport) -> Markup {
-    let loads = found.loads();
-    let mut stores: Vec<&StoreInfo> = found.stores.iter().collect();
-    common::cold::sort_by_key(&mut stores, |store| (!found.state_of(store).1, store.store));
-    let cell = |label: &str, text: String| html! { td.number data-label=(label) { (text) } };
-
-    html! {
-        section {
-            h2 { "Servers" }
-            table.servers {
-                thead {
-                    tr {
-                        th { "Store" } th { "State" } th { "Server" } th { "Host" } th { "Rack" } th { "Full" }
-                        th.number { "Operations/s" } th.number { "MB/s" }
-                        th.number title="99 of 100 requests took no longer" { "Latency (p99)" }
-                        th.number title="Age of the oldest disk operation under way" { "Disk waits" }
-                    }
-                }
-                @for store in stores.iter().take(STORE_ROWS_MAX) {
-                    @let (state, needs_attention) = found.state_of(store);
-                    @let load = loads.get(&store.store);
-                    tr {
-                        td.store { (store.store.to_string()) }
-                        td.state { span class=(if needs_attention { "at-risk" } else { "safe" }) { (state) } }
-                        td data-label="Server" { (store.server.to_string()) }
-                        td.item data-label="Host" { (found.hosts.get(&store.store).map_or("–", String::as_str)) }
-                        td.item data-label="Rack" { (store.rack) }
-                        td data-label="Full" { (usage_bar(store.used, store.capacity)) }
-                        (cell("Operations/s", load_or_dash(load, |load| number(load.operations()))))
-                        (cell("MB/s", load_or_dash(load, |load| number(load.bytes() / 1e6))))
-                        (cell("Latency (p99)", load_or_dash(load, |load| duration(load.p99_us()))))
-                        (cell("Disk waits", load_or_dash(load, |load| format!("{} ms", with_commas(load.disk_oldest_ms)))))
-                    }
-                }
-            }
-            @if stores.len() > STORE_ROWS_MAX {
-                p.note { "There are " (with_commas(stores.len() as u64)) " stores; " code { "cairn admin servers" } " lists all." }
-            }
-        }
-    }
-}
-
-fn load_or_dash(load: Option<&Load>, text: impl FnOnce(&Load) -> String) -> String {
-    load.map_or("–".into(), text)
-}
-
-/// A bar that shows how full something is.
-pub fn usage_bar(used: u64, capacity: u64) -> Markup {
-    let percent = (used as f64 * 100.0 / capacity.max(1) as f64).min(100.0);
-    let text = if used > 0 && percent < 1.0 { "< 1 %".into() } else { format!("{percent:.0} %") };
-    let class = if percent >= 85.0 { "bar high" } else { "bar" };
-    html! {
-        span.fill {
-            svg class=(class) viewBox="0 0 100 1" preserveAspectRatio="none" aria-hidden="true" {
-                rect width=(format!("{percent:.1}")) height="1" {}
-            }
-            (text)
         }
     }
 }
@@ -346,11 +244,11 @@ fn space_section(found: &ClusterReport) -> Markup {
             @if let Some(found) = &found.accounts { (space_by_category(found)) }
             (erasure_summary(&found.erasure))
             @if let Some((rack, free)) = found.smallest_rack() {
-                p { "Rack " (rack) " has only " (bytes(free)) " left. When it is full, new chunks use fewer racks" }
+                p { "Rack " bdi { (rack) } " has only " (bytes(free)) " left. When it is full, new chunks use fewer racks" }
             }
             @if let Some(days) = found.days_until_full() {
                 p {
-                    "At the rate of the last day, it lasts for at least "
+                    "At the rate of the last " (age(found.load_by_minute.len() as u64 * 60_000)) ", it lasts for at least "
                     @if days < 2.0 { (counted((days * 24.0) as u64, "hour", "hours")) }
                     @else if days < 1000.0 { (format!("{days:.0} days")) }
                     @else { "1,000 days" }
@@ -404,16 +302,23 @@ pub fn is_harmless(page: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::super::episodes::episodes_of;
     use super::super::view::RestrictedParts;
     use super::*;
-    use common::wire::health::HealthReport;
+    use common::wire::StoreInfo;
+    use common::wire::figures::trends::{BusyClient, MinuteTrend};
     use common::wire::health::events::{Event, EventKind, EventNote};
+    use common::wire::health::{HealthReport, Severity};
     use common::{ServerId, StoreId};
 
     const EVIL: &str = "<script>alert(1)</script>";
 
     fn view(found: Result<ClusterReport, NoReport>) -> View {
         View { master: 1, cluster: "00000000000000aa".into(), report: found }
+    }
+
+    fn render(view: &View) -> String {
+        report_page(view, Tab::Overview, &|found| overview(found, Query::default()))
     }
 
     fn found() -> ClusterReport {
@@ -451,7 +356,7 @@ mod tests {
 
     #[test]
     fn the_page_answers_the_questions_of_an_operator() {
-        let page = page(&view(Ok(found())));
+        let page = render(&view(Ok(found())));
         for expected in [
             "4 of 10 chunks have a single live replica",
             "ONE_REPLICA",
@@ -463,7 +368,7 @@ mod tests {
             "<span class=\"at-risk\">down</span>",
             "Waiting for servers that are down",
             "led by master 2",
-            "<td class=\"store\">m2</td><td class=\"state\"><span class=\"safe\">leads</span>",
+            "m2 leads",
         ] {
             assert!(page.contains(expected), "{expected} is not in\n{page}");
         }
@@ -474,28 +379,43 @@ mod tests {
     fn a_visitor_who_may_not_see_names_gets_the_problems_without_them() {
         let mut found = found();
         found.health.problems[0].items = vec!["/payroll".into()];
-        let events = vec![Event {
+        let events = [Event {
             number: 1,
             wall_ns: 0,
-            note: EventNote::new(EventKind::Change, "X", "", "deleted /payroll"),
+            note: EventNote::new(EventKind::ProblemBegan(Severity::Warning), "X", "s3", "/payroll"),
         }];
-        found.restricted = Some(RestrictedParts { events, ..RestrictedParts::default() });
+        let episodes = episodes_of(&events).into();
+        found.restricted = Some(RestrictedParts { episodes, ..RestrictedParts::default() });
+        let clients = vec![BusyClient { name: "payroll-host".into(), ..BusyClient::default() }];
+        found.trends = vec![(3, MinuteTrend { clients, ..MinuteTrend::default() })];
+        let of_server = |view: &View| {
+            report_page(view, Tab::Servers, &|found| servers::server_page(found, ServerId(2), &Ok(vec![])))
+        };
         let view = view(Ok(found));
-        assert_eq!(page(&view).matches("payroll").count(), 2);
-        let page = page(&view.without_names());
-        assert!(
-            page.contains("ONE_REPLICA") && page.contains("Affected: 3") && !page.contains("payroll"),
-            "{page}"
-        );
+        assert!(render(&view).contains("payroll-host") && of_server(&view).contains("/payroll"));
+
+        let view = view.without_names();
+        let page = render(&view);
+        assert!(page.contains("ONE_REPLICA") && page.contains("Affected: 3"), "{page}");
+        let all = format!("{page} {} {view:?}", of_server(&view));
+        assert!(!all.contains("payroll"), "{all}");
+    }
+
+    #[test]
+    fn no_name_reverses_a_line() {
+        let mut found = found();
+        found.stores[0].rack = "a\u{202e}b\u{200f}".into();
+        let page = render(&view(Ok(found)));
+        assert!(page.contains(r"a\u{202e}b\u{200f}") && !page.contains('\u{202e}'), "{page}");
     }
 
     #[test]
     fn without_a_leader_nothing_is_called_safe() {
-        let page = page(&view(Err(NoReport { why: format!("no answer {EVIL}"), problem: None })));
+        let page = render(&view(Err(NoReport { why: format!("no answer {EVIL}"), problem: None })));
         assert!(page.contains("Unknown: no leading master answers.") && is_harmless(&page), "{page}");
         assert!(!page.contains("Problems"), "they are unknown");
         let problem = found().health.problems.remove(0);
-        let page = super::page(&view(Err(NoReport { why: String::new(), problem: Some(problem) })));
+        let page = render(&view(Err(NoReport { why: String::new(), problem: Some(problem) })));
         assert!(page.contains("ONE_REPLICA") && page.contains("Start cs2."), "{page}");
     }
 }

@@ -1,19 +1,22 @@
 //! Fetches the dashboard's data from the leader like any client, so that all masters show the same page.
 
+use super::episodes::{Episode, episodes_of};
 use super::view::{
-    AdminState, AdminSubject, ChunkRow, ClusterReport, FilesView, NoReport, PathContent, RestrictedParts,
-    View,
+    AdminState, AdminSubject, ChunkRow, ClusterReport, FilesView, NoReport, PathContent, RestrictedParts, TenantsView,
+    View, store_problems,
 };
 use crate::server::Master;
 use common::limits::{LAYOUT_PAGE_MAX, LIST_PAGE_MAX};
 use common::wire::Caller;
-use common::wire::client_master::{FileKind, MasterReply, MasterRequest, Quota, Status, Usage};
+use common::wire::chunk_master::StoreDetails;
+use common::wire::client_master::{
+    FileKind, MasterReply, MasterRequest, Quota, QuotaItem, SnapshotInfo, Status, Usage,
+};
 use common::wire::erasure::ErasureReport;
-use common::wire::figures::clients::ClientLoad;
 use common::wire::figures::{FIGURES_MS, StoreHistory};
-use common::wire::health::events::{Event, EventQuery};
+use common::wire::health::events::{EVENTS_MAX, Event, EventQuery};
 use common::wire::space::SizedEntry;
-use common::{ChunkHandle, FileId, Refusal, StoreId, no_leader};
+use common::{ChunkHandle, Code, FileId, Refusal, ServerId, StoreId, no_leader};
 use common_net::{Masters, Wait};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,10 +29,14 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const VIEW_TTL: Duration = Duration::from_secs(1);
 /// How long the sizes in the root directory are cached. The query scans all its entries.
 const LARGEST_ENTRIES_TTL: Duration = Duration::from_secs(10);
-/// Number of largest entries, and of events, on the main page.
+/// Number of largest entries on the main page.
 const TOP_ROWS: u32 = 5;
-/// Maximum number of rows on the events page.
-const EVENTS_MAX: u32 = 200;
+/// How long the lists of quotas, snapshots and mirrors are cached. The queries search for their paths.
+const TENANTS_TTL: Duration = Duration::from_secs(10);
+/// How long events are only added to. Then all are fetched again, since the masters evict some.
+const EVENTS_TTL: Duration = Duration::from_secs(60);
+/// With more quotas, the dashboard lists none.
+const LISTED_QUOTAS_MAX: usize = 100_000;
 /// How long the list of servers in drain or maintenance is cached. The query counts their chunks.
 const ADMIN_STATES_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of entries or chunks on a page.
@@ -40,9 +47,21 @@ const _: () = assert!(PAGE_ROWS_MAX <= LIST_PAGE_MAX && PAGE_ROWS_MAX <= LAYOUT_
 #[derive(Default)]
 struct ReplyCache {
     view: Cached<Arc<View>>,
+    events: KnownEvents,
     store_histories: Cached<Vec<StoreHistory>>,
     largest_entries: Cached<Vec<SizedEntry>>,
     admin_states: Cached<BTreeMap<AdminSubject, AdminState>>,
+}
+
+/// A copy of the masters' events.
+#[derive(Default)]
+struct KnownEvents {
+    list: Vec<Event>,
+    next_after: u64,
+    expiry: Option<Instant>,
+    /// Derived from `list`, as it was after the last complete fetch.
+    episodes: Arc<Vec<Episode>>,
+    is_derived: bool,
 }
 
 /// A cached value with its expiry time.
@@ -71,6 +90,7 @@ pub struct DataSource {
     cluster: String,
     masters: Masters,
     cache: Mutex<ReplyCache>,
+    tenants: Mutex<Cached<Arc<TenantsView>>>,
 }
 
 fn unexpected<T>() -> Result<T, String> {
@@ -89,24 +109,41 @@ impl DataSource {
             cluster: master.cluster.to_string(),
             masters: Masters::new_as(master.introduction(Caller::Client), addrs),
             cache: Mutex::default(),
+            tenants: Mutex::default(),
         }
     }
 
-    async fn query(&self, request: MasterRequest) -> Result<MasterReply, String> {
+    /// Asks the leader. `None` if the masters do not know the request yet, as during an upgrade.
+    async fn query_if_known(&self, request: MasterRequest) -> Result<Option<MasterReply>, String> {
         match self.masters.ask(&request, Wait::Short, Instant::now() + REQUEST_TIMEOUT).await {
+            Ok(MasterReply::Refused { code: Code::BadBody | Code::UnknownVersion, .. }) => Ok(None),
             Ok(MasterReply::Refused { code, about, .. }) => Err(Refusal { code, about }.to_string()),
-            Ok(reply) => Ok(reply),
+            Ok(reply) => Ok(Some(reply)),
             Err(unanswered) => Err(unanswered.to_string()),
         }
     }
 
-    pub async fn view(&self, addrs: &[String]) -> Arc<View> {
+    async fn query(&self, request: MasterRequest) -> Result<MasterReply, String> {
+        self.query_if_known(request)
+            .await?
+            .ok_or_else(|| "the masters do not know this request; upgrade all of them".into())
+    }
+
+    /// Asks for a part without which the report is still of use. A failure is added to `gaps`.
+    async fn part(&self, what: &str, request: MasterRequest, gaps: &mut Vec<String>) -> Option<MasterReply> {
+        self.query_if_known(request).await.unwrap_or_else(|why| {
+            gaps.push(format!("The leading master has not sent {what}: {why}"));
+            None
+        })
+    }
+
+    pub async fn view(&self, addrs: &[String], now_ns: i64) -> Arc<View> {
         // Concurrent requests wait here and reuse the first one's result.
         let mut last = self.cache.lock().await;
         if let Some(view) = last.view.get() {
             return view;
         }
-        let found = match self.fetch_report(&mut last).await {
+        let found = match self.fetch_report(&mut last, now_ns).await {
             Ok(found) => Ok(found),
             Err(why) => Err(self.explain_failure(why, addrs).await),
         };
@@ -127,7 +164,7 @@ impl DataSource {
         NoReport { why, problem: Some(no_leader::problem(&answers, addrs, age.max(REQUEST_TIMEOUT))) }
     }
 
-    async fn fetch_report(&self, last: &mut ReplyCache) -> Result<ClusterReport, String> {
+    async fn fetch_report(&self, last: &mut ReplyCache, now_ns: i64) -> Result<ClusterReport, String> {
         // Without a leader, this is the only request that waits for one.
         let MasterReply::HealthReport(health) = self.query(MasterRequest::HealthReport).await? else {
             return unexpected();
@@ -146,43 +183,47 @@ impl DataSource {
             return unexpected();
         };
 
-        let details = MasterRequest::StoreDetails { after: StoreId(0), limit: LIST_PAGE_MAX };
-        let hosts = match self.query(details).await {
-            Ok(MasterReply::StoreDetails(details)) => details,
-            // Not all masters support store details yet.
-            _ => vec![],
+
+        let mut gaps = vec![];
+        let details = self.store_details(stores.len(), &mut gaps).await;
+        let request = MasterRequest::Tiers { path: b"/".to_vec() };
+        let labels = match self.part("the labels", request, &mut gaps).await {
+            Some(MasterReply::Tiers(tiers)) => tiers.labels.into_iter().collect(),
+            _ => BTreeMap::new(),
         };
-        let erasure = match self.query(MasterRequest::Erasure { path: b"/".to_vec() }).await {
-            Ok(MasterReply::Erasure(report)) => report,
-            // The leading master is of an earlier build, so nothing is coded.
+        let request = MasterRequest::Erasure { path: b"/".to_vec() };
+        let erasure = match self.part("the coded data", request, &mut gaps).await {
+            Some(MasterReply::Erasure(report)) => report,
             _ => ErasureReport::default(),
         };
-        let minutes = match self.query(MasterRequest::Minutes).await {
-            Ok(MasterReply::Minutes(minutes)) => minutes,
-            _ => vec![],
-        };
-        let accounts = match self.query(MasterRequest::Accounts { after: FileId(0), limit: 1 }).await {
-            Ok(MasterReply::Accounts(page)) => page.cluster,
+        let request = MasterRequest::Accounts { after: FileId(0), limit: 1 };
+        let accounts = match self.part("the used space", request, &mut gaps).await {
+            Some(MasterReply::Accounts(page)) => page.cluster,
             _ => None,
         };
 
-        let largest = match last.largest_entries.get() {
+        let minutes = match self.part("the history of the load", MasterRequest::Minutes, &mut gaps).await {
+            Some(MasterReply::Minutes(minutes)) => minutes,
+            _ => vec![],
+        };
+        let trends =
+            match self.part("the history of space and clients", MasterRequest::Trends, &mut gaps).await {
+                Some(MasterReply::Trends(trends)) => trends,
+                _ => vec![],
+            };
+
+        let largest_entries = match last.largest_entries.get() {
             Some(largest) => largest,
             None => last
                 .largest_entries
                 .put(self.largest_entries(b"/", TOP_ROWS).await.unwrap_or_default(), LARGEST_ENTRIES_TTL),
         };
-        let (events, clients) = tokio::join!(self.last_events(TOP_ROWS), self.clients());
-        let mirrors = match self.query(MasterRequest::Mirrors).await {
-            Ok(MasterReply::Mirrors(mirrors)) => mirrors,
+        let clients = match self.part("the clients", MasterRequest::Clients, &mut gaps).await {
+            Some(MasterReply::Clients(clients)) => clients,
             _ => vec![],
         };
-        let restricted = RestrictedParts {
-            mirrors,
-            largest_entries: largest,
-            events: events.unwrap_or_default(),
-            clients: clients.unwrap_or_default(),
-        };
+        self.update_events(&mut last.events, &mut gaps).await;
+        let restricted = RestrictedParts { largest_entries, episodes: last.events.episodes.clone(), clients };
 
         stores.retain(|store| !store.given_up);
         Ok(ClusterReport {
@@ -190,7 +231,12 @@ impl DataSource {
             masters: status.masters,
             health,
             stores,
-            hosts: hosts.into_iter().map(|(store, details)| (store, details.host)).collect(),
+            now_ns,
+            gaps,
+            details,
+            labels,
+            trends,
+            store_problems: store_problems(&restricted.episodes),
             admin_states: self.admin_states(&mut last.admin_states).await?,
             store_histories: self.store_histories(&mut last.store_histories).await?,
             load_by_minute: minutes,
@@ -243,26 +289,91 @@ impl DataSource {
         }
     }
 
-    /// The events for their page, the oldest first.
-    pub async fn events(&self) -> Result<Vec<Event>, String> {
-        self.last_events(EVENTS_MAX).await
+    async fn store_details(&self, stores: usize, gaps: &mut Vec<String>) -> BTreeMap<StoreId, StoreDetails> {
+        let mut all = BTreeMap::<StoreId, StoreDetails>::new();
+        while all.len() < stores {
+            let after = all.keys().next_back().copied().unwrap_or_default();
+            match self
+                .part("the hosts", MasterRequest::StoreDetails { after, limit: LIST_PAGE_MAX }, gaps)
+                .await
+            {
+                Some(MasterReply::StoreDetails(page)) if !page.is_empty() => all.extend(page),
+                _ => break,
+            }
+        }
+        all
     }
 
-    async fn last_events(&self, last: u32) -> Result<Vec<Event>, String> {
-        match self
-            .query(MasterRequest::Events(EventQuery { newest_max: Some(last), ..EventQuery::default() }))
-            .await?
-        {
-            MasterReply::Events(page) => Ok(page.events),
+    async fn update_events(&self, known: &mut KnownEvents, gaps: &mut Vec<String>) {
+        if known.expiry.is_none_or(|expiry| expiry <= Instant::now()) || known.list.len() >= 2 * EVENTS_MAX {
+            let expiry = Some(Instant::now() + EVENTS_TTL);
+            *known = KnownEvents { expiry, episodes: known.episodes.clone(), ..KnownEvents::default() };
+        }
+
+        while known.list.len() < 2 * EVENTS_MAX {
+            let request =
+                MasterRequest::Events(EventQuery { after: known.next_after, ..EventQuery::default() });
+            let Some(MasterReply::Events(page)) = self.part("the latest events", request, gaps).await else {
+                return;
+            };
+            known.is_derived &= page.events.is_empty();
+            known.next_after = page.next_after;
+            known.list.extend(page.events);
+            if !page.has_more {
+                break;
+            }
+        }
+
+        if !known.is_derived {
+            known.episodes = Arc::new(episodes_of(&known.list));
+            known.is_derived = true;
+        }
+    }
+
+    /// The reports of a chunkserver's stores within the last hour.
+    pub async fn histories_of(&self, server: ServerId) -> Result<Vec<StoreHistory>, String> {
+        match self.query(MasterRequest::FiguresOf { server }).await? {
+            MasterReply::Figures(histories) => Ok(histories),
             _ => unexpected(),
         }
     }
 
-    /// The clients, the busiest first.
-    pub async fn clients(&self) -> Result<Vec<ClientLoad>, String> {
-        match self.query(MasterRequest::Clients).await? {
-            MasterReply::Clients(clients) => Ok(clients),
+    pub async fn tenants(&self) -> Arc<TenantsView> {
+        let mut kept = self.tenants.lock().await;
+        if let Some(view) = kept.get() {
+            return view;
+        }
+        let (quotas, snapshots, mirrors) =
+            tokio::join!(self.quotas(), self.snapshots(), self.query(MasterRequest::Mirrors));
+        let mirrors = mirrors.and_then(|reply| match reply {
+            MasterReply::Mirrors(mirrors) => Ok(mirrors),
             _ => unexpected(),
+        });
+        kept.put(Arc::new(TenantsView { quotas, snapshots, mirrors }), TENANTS_TTL)
+    }
+
+    async fn quotas(&self) -> Result<Vec<QuotaItem>, String> {
+        let mut all: Vec<QuotaItem> = vec![];
+        while all.len() <= LISTED_QUOTAS_MAX {
+            let after = all.last().map_or(FileId(0), |last| last.directory);
+            match self.query(MasterRequest::Quotas { after, limit: LIST_PAGE_MAX }).await? {
+                MasterReply::Quotas(page) if page.is_empty() => return Ok(all),
+                MasterReply::Quotas(page) => all.extend(page),
+                _ => return unexpected(),
+            }
+        }
+        Err(format!("the cluster has more than {LISTED_QUOTAS_MAX} quotas; `cairn df --accounts` lists them"))
+    }
+
+    async fn snapshots(&self) -> Result<Vec<SnapshotInfo>, String> {
+        let mut all: Vec<SnapshotInfo> = vec![];
+        loop {
+            let after = all.last().map_or(0, |last| last.number);
+            match self.query(MasterRequest::Snapshots { after, limit: LIST_PAGE_MAX }).await? {
+                MasterReply::Snapshots(page) if page.is_empty() => return Ok(all),
+                MasterReply::Snapshots(page) => all.extend(page),
+                _ => return unexpected(),
+            }
         }
     }
 

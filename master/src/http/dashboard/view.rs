@@ -1,24 +1,27 @@
 //! The content of the dashboard, and the conclusions that it draws. Nothing here reads a clock or asks a
 //! server.
 
+use super::episodes::{Episode, Outcome};
 use crate::http::html::text::{counted, with_commas};
 use common::frozen_text::FrozenText;
 use common::load::Load;
-use common::problem::ProblemCode;
+use common::problem::{ProblemCode, Subject};
 use common::wire::StoreInfo;
-use common::wire::client_master::RepairItem;
+use common::wire::chunk_master::StoreDetails;
 use common::wire::client_master::snapshots::MirrorStatus;
+use common::wire::client_master::{QuotaItem, RepairItem, SnapshotInfo};
 use common::wire::erasure::ErasureReport;
 use common::wire::figures::clients::ClientLoad;
+use common::wire::figures::trends::MinuteTrend;
 use common::wire::figures::{FIGURES_MS, MINUTES_PER_DAY, MinuteLoad, StoreHistory};
-use common::wire::health::events::Event;
-use common::wire::health::{HealthReport, Problem};
+use common::wire::health::{HealthReport, Problem, Severity};
 use common::wire::space::{Accounts, SizedEntry};
-use common::{ChunkHandle, ErasureCode, ServerId, StoreId};
+use common::{ChunkHandle, ErasureCode, Principal, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Minutes of load history needed to estimate how long the free space lasts.
-const FORECAST_MINUTES_MIN: usize = 10;
+const FORECAST_MINUTES_MIN: usize = 60;
 
 #[derive(Clone, Debug)]
 pub struct View {
@@ -56,6 +59,10 @@ pub enum AdminSubject {
 /// The leading master's report on the cluster.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterReport {
+    /// The time of the report, in nanoseconds since 1970.
+    pub now_ns: i64,
+    /// A sentence for each part that the leader has failed to send.
+    pub gaps: Vec<String>,
     /// The leader's id, if known.
     pub leader: Option<u64>,
     /// All masters: id, address, and whether it votes.
@@ -64,13 +71,18 @@ pub struct ClusterReport {
     pub health: HealthReport,
     /// The stores that are not declared lost.
     pub stores: Vec<StoreInfo>,
-    pub hosts: BTreeMap<StoreId, String>,
+    pub details: BTreeMap<StoreId, StoreDetails>,
+    pub labels: BTreeMap<StoreId, String>,
+    /// The most serious ongoing problem of each store that has one.
+    pub store_problems: BTreeMap<StoreId, (Severity, ProblemCode)>,
     /// Servers and stores that are draining, and servers in maintenance.
     pub admin_states: BTreeMap<AdminSubject, AdminState>,
     /// The last two reports of the stores.
     pub store_histories: Vec<StoreHistory>,
     /// The load of the last day, each minute with its age.
     pub load_by_minute: Vec<(u32, MinuteLoad)>,
+    /// Space, repairs and clients of the last day, each minute with its age.
+    pub trends: Vec<(u32, MinuteTrend)>,
     /// Used space by category: files, trash, snapshots and so on.
     pub accounts: Option<Accounts>,
     /// The parts that not every visitor may see.
@@ -81,14 +93,13 @@ pub struct ClusterReport {
     pub erasure: ErasureReport,
 }
 
-/// The parts of the main page that have names of files and clients.
+/// The parts of a report that have names of files and clients.
 #[derive(Clone, Debug, Default)]
 pub struct RestrictedParts {
     /// The largest entries of the root directory.
     pub largest_entries: Vec<SizedEntry>,
-    pub mirrors: Vec<MirrorStatus>,
-    /// The last events, the oldest first.
-    pub events: Vec<Event>,
+    /// All events, the oldest first.
+    pub episodes: Arc<Vec<Episode>>,
     /// The busiest first.
     pub clients: Vec<ClientLoad>,
 }
@@ -99,6 +110,8 @@ impl View {
         let mut view = self.clone();
         if let Ok(found) = &mut view.report {
             found.restricted = None;
+            found.trends.iter_mut().for_each(|(_, trend)| trend.clients.clear());
+            found.details.values_mut().for_each(|details| details.dir.clear());
             let with_files = found.health.problems.iter_mut().filter(|problem| !problem.names_no_files());
             with_files.for_each(|problem| problem.items.clear());
         }
@@ -117,6 +130,14 @@ pub struct ChunkRow {
     /// The chunk's stores: in the order of their strips if it is coded, otherwise with the primary first. A
     /// hole has none.
     pub stores: Vec<StoreId>,
+}
+
+/// The lists of the page on tenants, or for each the reason why it is unknown.
+pub struct TenantsView {
+    pub quotas: Result<Vec<QuotaItem>, String>,
+    /// The oldest first.
+    pub snapshots: Result<Vec<SnapshotInfo>, String>,
+    pub mirrors: Result<Vec<MirrorStatus>, String>,
 }
 
 /// A page of a directory, or the chunks of a file.
@@ -152,6 +173,17 @@ pub enum Safety {
     Reduced,
     /// Some chunks have a single replica, or none.
     AtRisk,
+}
+
+impl Safety {
+    /// The class in the style sheet.
+    pub fn class(self) -> &'static str {
+        match self {
+            Safety::Safe => "safe",
+            Safety::Reduced => "reduced",
+            Safety::AtRisk => "at-risk",
+        }
+    }
 }
 
 /// Answers whether the data is safe, in one sentence.
@@ -190,13 +222,62 @@ pub fn safety(chunks: &[(u8, u8, u64)]) -> (Safety, String) {
 }
 
 /// A kind of problem in words: `Store down` for `STORE_DOWN`.
-pub fn title_of(problem: &Problem) -> String {
-    let words = problem.code.replace('_', " ").to_lowercase();
+pub fn title_of(code: &str) -> String {
+    let words: String = match ProblemCode::from_name(code) {
+        Some(ProblemCode::NoMajority) => "outage of the masters".into(),
+        Some(ProblemCode::Corruption) => "disk damages data".into(),
+        Some(ProblemCode::QuotaLow) => "quota nearly full".into(),
+        _ => code.replace('_', " ").to_lowercase(),
+    };
     let mut letters = words.chars();
     letters.next().map_or(String::new(), |first| first.to_uppercase().chain(letters).collect())
 }
 
+/// The most serious ongoing problem of each store that has one.
+pub fn store_problems(episodes: &[Episode]) -> BTreeMap<StoreId, (Severity, ProblemCode)> {
+    let mut worst = BTreeMap::<StoreId, (Severity, ProblemCode)>::new();
+    for episode in episodes.iter().filter(|episode| episode.outcome == Outcome::Ongoing) {
+        if let Some(Subject::Store(store)) = episode.note.subject()
+            && let Some(problem) = episode.severity().zip(episode.note.problem_code())
+        {
+            let known = worst.entry(store).or_insert(problem);
+            *known = problem.max(*known);
+        }
+    }
+    worst
+}
+
 impl ClusterReport {
+    /// All events, the oldest first. A visitor who may not see names gets none.
+    pub fn episodes(&self) -> &[Episode] {
+        self.restricted.as_ref().map(|parts| parts.episodes.as_slice()).unwrap_or_default()
+    }
+
+    /// The chunkserver that an event is about.
+    pub fn server_of(&self, episode: &Episode) -> Option<ServerId> {
+        match episode.note.subject()? {
+            Subject::Server(Principal::Server(server)) => Some(server),
+            Subject::Store(id) => {
+                self.stores.iter().find(|store| store.store == id).map(|store| store.server)
+            }
+            _ => None,
+        }
+    }
+
+    /// How well a store is, with its state in words. A store that is up also shows its worst problem.
+    pub fn condition_of(&self, store: &StoreInfo) -> (Safety, String) {
+        let (state, needs_attention) = self.state_of(store);
+        match self.store_problems.get(&store.store) {
+            Some((severity, code)) if store.up && *code != ProblemCode::StoreDown => {
+                let is_critical = needs_attention || *severity == Severity::Critical;
+                let level = if is_critical { Safety::AtRisk } else { Safety::Reduced };
+                (level, format!("{state}, {}", title_of(code.name()).to_lowercase()))
+            }
+            _ if needs_attention => (Safety::AtRisk, state.into()),
+            _ => (Safety::Safe, state.into()),
+        }
+    }
+
     /// The state of a master in a word, and whether it needs attention.
     pub fn state_of_master(&self, id: u64, votes: bool) -> (&'static str, bool) {
         let name = FrozenText::MasterAt(id);
@@ -274,7 +355,7 @@ impl ClusterReport {
         smallest.filter(|(_, free)| free.saturating_mul(2) < mean)
     }
 
-    /// For how many days the space lasts at least, if clients write as much as in the last day and delete
+    /// For how many days the space lasts at least, if clients write as much as in the recorded minutes and delete
     /// nothing. `None` if they have written nothing, or if too little is known.
     pub fn days_until_full(&self) -> Option<f64> {
         let written = self.load_by_minute.iter().map(|(_, load)| load.written_bytes as f64).sum::<f64>();
@@ -341,7 +422,7 @@ mod tests {
         let samples = vec![(0, StoreFigures::default()), (5000, StoreFigures::default())];
         let stores = vec![store(true)];
         let latest = vec![StoreHistory { store: StoreId(1), samples }];
-        let minutes = (0..10)
+        let minutes = (0..60)
             .map(|age| (age, MinuteLoad { written_bytes: 60_000_000, ..MinuteLoad::default() }))
             .collect();
         let mut found = ClusterReport {
@@ -359,8 +440,8 @@ mod tests {
         found.store_histories[0].samples[0].1.copied_bytes = 500;
         assert_eq!(found.repair_seconds(), Some(10.0));
 
-        found.load_by_minute.truncate(2);
-        assert_eq!(found.days_until_full(), None, "two minutes say little");
+        found.load_by_minute.truncate(15);
+        assert_eq!(found.days_until_full(), None, "the first minutes of a cluster say little");
     }
 
     #[test]

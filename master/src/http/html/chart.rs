@@ -1,6 +1,6 @@
 //! Charts, as SVG. The texts around them are HTML, so that they keep their size on each screen.
 
-use super::text::with_commas;
+use super::text::{number, with_commas};
 use maud::{Markup, Render, html};
 
 /// Width and height in the chart's own units. The page stretches it.
@@ -26,7 +26,7 @@ pub struct Mark {
     pub from: f64,
     /// End position, on the same scale as `from`.
     pub to: f64,
-    /// `failure`, `repair`, `pause` or `step`: its name in the legend, and its class in the style sheet.
+    /// A word such as `failure` or `warning`: its name in the legend, and its class in the style sheet.
     pub kind: &'static str,
     pub tooltip: String,
 }
@@ -67,6 +67,13 @@ fn points(values: &[Option<f64>], share: impl Fn(f64) -> f64) -> Vec<String> {
     parts.map(text).collect()
 }
 
+/// The corners of the area between a line's points and the horizontal axis.
+fn area_below(points: &str) -> String {
+    let left = points.split(',').next().unwrap_or_default();
+    let right = points.rsplit([' ', ',']).nth(1).unwrap_or_default();
+    format!("{left},{HEIGHT} {points} {right},{HEIGHT}")
+}
+
 impl Chart {
     /// The values at the lower and the upper end of the vertical axis.
     fn y_range(&self) -> (f64, f64) {
@@ -105,6 +112,7 @@ impl Render for Chart {
                 }
                 div.plot {
                     span.top { (with_commas(high as u64)) }
+                    @if !self.is_logarithmic { span.middle { (number(high / 2.0).trim_end_matches(".0")) } }
                     span.bottom { (with_commas(low as u64)) }
                     svg viewBox=(format!("0 0 {WIDTH} {HEIGHT}")) preserveAspectRatio="none" role="img" aria-label=(self.title) {
                         @for y in (0..=steps).map(|n| format!("{:.1}", HEIGHT * f64::from(n) / f64::from(steps))) {
@@ -118,7 +126,10 @@ impl Render for Chart {
                             }
                         }
                         @for (n, line) in self.lines.iter().enumerate() {
-                            @for part in points(&line.values, share) { polyline class=(class(n)) points=(part) {} }
+                            @for part in points(&line.values, share) {
+                                polygon class=(class(n)) points=(area_below(&part)) {}
+                                polyline class=(class(n)) points=(part) {}
+                            }
                         }
                     }
                     div.ticks { @for tick in &self.ticks { span { (tick) } } }

@@ -1,0 +1,109 @@
+//! The page that lists quotas, snapshots and mirrors.
+
+use super::files::path_link;
+use super::frame::{local_time, search_form, usage_bar};
+use super::query::Query;
+use super::view::TenantsView;
+use crate::http::html::text::{age, bytes, name, with_commas};
+use common::wire::client_master::snapshots::MirrorStatus;
+use common::wire::client_master::{QuotaItem, SnapshotInfo, Usage};
+use maud::{Markup, html};
+use std::cmp::Reverse;
+
+const LIST_ROWS_MAX: usize = 100;
+
+pub fn tenants_page(view: &TenantsView, query: Query) -> Markup {
+    let quotas = view.quotas.as_ref().map(|all| {
+        let mut found: Vec<&QuotaItem> = all.iter().filter(|quota| query.finds(&name(&quota.path))).collect();
+        common::cold::sort_by_key(&mut found, |quota| Reverse(per_mille_used(&quota.usage)));
+        table(&["Directory", "Bytes", "Entries"], &found, quota_cells)
+    });
+    let snapshots = view.snapshots.as_ref().map(|all| {
+        let is_found = |one: &&SnapshotInfo| query.finds(&format!("{} {}", name(&one.path), name(&one.name)));
+        let found: Vec<&SnapshotInfo> = all.iter().rev().filter(is_found).collect();
+        table(&["Directory", "Name", "Taken", "Keeps"], &found, snapshot_cells)
+    });
+    let mirrors = view.mirrors.as_ref().map(|all| {
+        let found: Vec<&MirrorStatus> =
+            all.iter().filter(|status| query.finds(&name(&status.path))).collect();
+        table(&["Directory", "Role", "Other side", "Age of the copy"], &found, mirror_cells)
+    });
+
+    let lists = [
+        ("Quotas, the fullest first", quotas),
+        ("Mirrors", mirrors),
+        ("Snapshots, the latest first", snapshots),
+    ];
+    html! {
+        (search_form(query, "Directory or snapshot", &Markup::default()))
+        @for (title, list) in lists {
+            section {
+                h2 { (title) }
+                @match list {
+                    Ok(rows) => { (rows) }
+                    Err(why) => { p.item { "The list is unknown: " (why) } }
+                }
+            }
+        }
+    }
+}
+
+/// How much of the tighter limit is used.
+fn per_mille_used(usage: &Usage) -> u128 {
+    let share = |used: u64, limit: Option<u64>| {
+        limit.map_or(0, |max| u128::from(used) * 1000 / u128::from(max.max(1)))
+    };
+    share(usage.bytes, usage.quota.bytes).max(share(usage.entries, usage.quota.entries))
+}
+
+fn table<T>(titles: &[&str], rows: &[&T], cells: fn(&T) -> Markup) -> Markup {
+    html! {
+        @if rows.is_empty() { p { "None." } }
+        @else {
+            table.servers.clients {
+                thead { tr { @for title in titles { th { (title) } } } }
+                @for row in rows.iter().take(LIST_ROWS_MAX) { tr { (cells(row)) } }
+            }
+        }
+        @if rows.len() > LIST_ROWS_MAX {
+            p.note { (LIST_ROWS_MAX) " of " (with_commas(rows.len() as u64)) " are shown. The filter finds the others." }
+        }
+    }
+}
+
+fn quota_cells(quota: &QuotaItem) -> Markup {
+    let usage = &quota.usage;
+    html! {
+        td.store.item { (path_link(&quota.path)) }
+        td.whole data-label="Bytes" { (against_limit(usage.bytes, usage.quota.bytes, bytes)) }
+        td.whole data-label="Entries" { (against_limit(usage.entries, usage.quota.entries, with_commas)) }
+    }
+}
+
+fn against_limit(used: u64, limit: Option<u64>, show: fn(u64) -> String) -> Markup {
+    match limit {
+        Some(max) => html! { (usage_bar(used, max)) " " span.note { (show(used)) " of " (show(max)) } },
+        None => html! { (show(used)) " " span.note { "without a limit" } },
+    }
+}
+
+fn snapshot_cells(snapshot: &SnapshotInfo) -> Markup {
+    html! {
+        td.store.item { (path_link(&snapshot.path)) }
+        td.item data-label="Name" { (name(&snapshot.name)) }
+        td.item data-label="Taken" { (local_time(snapshot.taken_ns)) }
+        td data-label="Keeps" { (bytes(snapshot.bytes)) }
+    }
+}
+
+fn mirror_cells(status: &MirrorStatus) -> Markup {
+    html! {
+        td.store.item { (path_link(&status.path)) }
+        td data-label="Role" { (status.mirror.role.name()) }
+        td.item data-label="Other side" { (name(status.mirror.peer_name.as_bytes())) }
+        td.item data-label="Age of the copy" {
+            @if status.latest.is_some() { (age(status.age_ms)) } @else { "none yet" }
+            @if status.is_late() { ", " b { "late" } }
+        }
+    }
+}
