@@ -4,6 +4,7 @@
 use crate::support::needs::{Need, require};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
+use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -115,6 +116,33 @@ impl Browser {
             let widest = self.value(widest).as_f64().unwrap();
             assert!(widest <= f64::from(width) + 1.0, "{state}: {widest} of {width} pixels");
         }
+    }
+
+    /// Checks the widths. If `$CAIRN_SCREENSHOTS` names a directory, it also gets pictures of the page at both
+    /// widths, light and dark.
+    pub fn check_and_photograph(&mut self, name: &str) {
+        if let Some(dir) = std::env::var_os("CAIRN_SCREENSHOTS").map(PathBuf::from) {
+            std::fs::create_dir_all(&dir).unwrap();
+            for (width, scheme) in [(360, "dark"), (360, "light"), (1400, "dark"), (1400, "light")] {
+                let picture = self.screenshot(width, scheme);
+                std::fs::write(dir.join(format!("{name}-{width}-{scheme}.png")), picture).unwrap();
+            }
+        }
+        self.check_widths(name);
+    }
+
+    fn screenshot(&mut self, width: u32, scheme: &str) -> Vec<u8> {
+        self.resize(width);
+        let features = json!([{"name": "prefers-color-scheme", "value": scheme}]);
+        self.call("Emulation.setEmulatedMedia", json!({"features": features}));
+        let height = self.value("Math.min(document.documentElement.scrollHeight, 4000)");
+        let clip = json!({"x": 0, "y": 0, "width": width, "height": height, "scale": 1});
+        let taken = self.call("Page.captureScreenshot", json!({"clip": clip, "captureBeyondViewport": true}));
+        data_encoding::BASE64.decode(taken["data"].as_str().unwrap().as_bytes()).unwrap()
+    }
+
+    pub fn set_time_zone(&mut self, zone: &str) {
+        self.call("Emulation.setTimezoneOverride", json!({"timezoneId": zone}));
     }
 
     pub fn open(&mut self, url: &str) {

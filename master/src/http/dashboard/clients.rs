@@ -98,17 +98,24 @@ pub fn noisy_client_card(found: &ClusterReport) -> Option<Markup> {
     })
 }
 
+fn connected_clients(found: &ClusterReport) -> &[ClientLoad] {
+    found.restricted.as_ref().map(|parts| parts.clients.as_slice()).unwrap_or_default()
+}
+
 pub fn busiest_section(found: &ClusterReport) -> Markup {
+    let connected = connected_clients(found);
     html! {
         section {
             div.heading { h2 { "Busiest clients of the last 24 hours" } a href="/clients" { "All clients" } }
             (days_table(&ranked(&found.trends), TOP_CLIENTS, found.now_ns))
+            h2.further { "Busiest clients now" }
+            (clients_table(&connected[..connected.len().min(TOP_CLIENTS)]))
         }
     }
 }
 
 pub fn clients_page(found: &ClusterReport, query: Query) -> Markup {
-    let connected = found.restricted.as_ref().map(|parts| parts.clients.as_slice()).unwrap_or_default();
+    let connected = connected_clients(found);
     let days = ranked(&found.trends);
     let period = Period::chosen(query, found);
     let timeline = Timeline::new(period, found.now_ns, found.episodes().iter());
@@ -176,7 +183,7 @@ fn clients_table(clients: &[ClientLoad]) -> Markup {
     html! {
         @if clients.is_empty() { p { "No client is connected." } }
         @else {
-            table.servers.clients {
+            table.servers.clients.connected {
                 thead { tr { th { "Client" } th { "From" } th { "Program" } th { "Build" } @for title in RATES { th.number { (title) } } } }
                 @for client in clients {
                     @let [masters, stores, read, written] = client.rates();
