@@ -71,7 +71,9 @@ fn ranked(trends: &[(u32, MinuteTrend)]) -> Vec<ClientDay<'_>> {
 
 /// How many times busier than all others the first client was, if that makes it noisy.
 fn noise_factor(days: &[ClientDay]) -> Option<u64> {
-    let [first, second, ..] = days else { return None };
+    let first = days.first()?;
+    // One certificate can be noisy from several addresses.
+    let second = days.iter().find(|day| name_of(day.peak) != name_of(first.peak))?;
     let score = first.peak.counts.load_score();
     let factor = score / second.peak.counts.load_score().max(1);
     (score >= NOISY_SCORE_MIN && factor >= NOISY_FACTOR).then_some(factor)

@@ -153,7 +153,7 @@ fn servers_table(found: &ClusterReport, servers: &[Server], rows_max: usize) -> 
                 tr {
                     td.store { (server_link(server.id)) }
                     td.state { span class=(server.level.class()) { (server.state) } }
-                    td.item data-label="Host" { (server.host) }
+                    td.item.whole data-label="Host" { (server.host) }
                     td.item data-label="Rack" { (server.stores[0].rack) }
                     td.item data-label="Labels" {
                         @for label in &server.labels { bdi.label { (label) } }
