@@ -215,6 +215,8 @@ features! {
     GuardedTransfers = 15,
     /// A clone from a deleted snapshot is refused.
     NoClonesOfDeleted = 15,
+    /// The masters keep the used space, the repairs and the busiest clients of each minute of the last day.
+    Trends = 15,
     /// The masters accept `Mutation::SetPolicies`.
     AtomicPolicies = 15,
     /// The masters accept `Mutation::SetLifecycleWithForm`.

@@ -7,6 +7,7 @@ pub(crate) mod handover;
 pub(crate) mod join_group;
 pub(crate) mod lifecycle;
 pub(crate) mod membership;
+mod minutes;
 pub(crate) mod outages;
 pub(crate) mod reclaim;
 pub(crate) mod repair;

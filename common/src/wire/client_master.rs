@@ -412,6 +412,14 @@ pub enum MasterRequest {
     LifecycleWithForm(BucketRef),
     /// The stores with a drain of their own. Earlier builds answer `BadBody`.
     StoreDrains,
+    /// Used space, repairs and the busiest clients in each minute of the last day. Earlier builds refuse it
+    /// with `BadBody`.
+    Trends,
+    /// The reports of one chunkserver's stores within the last hour. The answer is `Figures`. Earlier builds
+    /// refuse it with `BadBody`.
+    FiguresOf {
+        server: crate::ServerId,
+    },
 }
 
 impl MasterRequest {
@@ -589,6 +597,8 @@ pub enum MasterReply {
     Schedules(Vec<snapshots::DirectorySchedule>),
     Vitals(MasterVitals),
     StoreDrains(Vec<StoreDrainItem>),
+    /// The recorded minutes, each with its age in minutes, the oldest first.
+    Trends(Vec<(u32, super::figures::trends::MinuteTrend)>),
 }
 
 impl MasterReply {

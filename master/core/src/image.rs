@@ -233,6 +233,8 @@ fn emit_other_tables(state: &Metadata, out: &mut Sink<Part>) -> Result<(), Stopp
     parts(rows_of(state.history().retention().marks()), Part::SnapshotMarks, out)?;
     parts(rows_of(state.history().retention().plans()), Part::DirectoryPlans, out)?;
     parts(rows_of(namespace.lifecycles().all()), Part::Lifecycles, out)?;
+
+    parts(rows_of(state.journal().trends().all()), Part::Trends, out)?;
     parts(rows_of(namespace.lifecycles().forms()), Part::LifecycleForms, out)?;
 
     parts(rows_of(&stores.draining_stores), Part::DrainingStores, out)?;

@@ -208,6 +208,10 @@ impl Metadata {
                 }
                 reply
             }
+            Command::Trend(minute) => {
+                self.journal.trends_mut().add(entry.wall_ns, minute.clone());
+                Reply::Client(MasterReply::Done)
+            }
             Command::Load(minute) => {
                 self.journal.load_history_mut().add(entry.wall_ns, *minute);
                 Reply::Client(MasterReply::Done)

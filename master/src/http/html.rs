@@ -4,8 +4,6 @@
 pub mod chart;
 pub mod text;
 
-use common::wire::health::Severity;
-use common::wire::health::events::{Event, EventKind};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 pub const STYLE: &str = include_str!("html/style.css");
@@ -58,25 +56,4 @@ pub fn with_code_spans(text: &str) -> Markup {
 /// A definition list of names and values.
 pub fn definition_list(facts: &[(&str, String)]) -> Markup {
     html! { dl.facts { @for (name, value) in facts { div { dt { (name) } dd.item { (value) } } } } }
-}
-
-/// A table of events, in this order.
-pub fn events_table<'a>(events: impl Iterator<Item = &'a Event>) -> Markup {
-    let class = |kind| match kind {
-        EventKind::ProblemBegan(Severity::Critical) => "at-risk",
-        EventKind::ProblemBegan(Severity::Warning) | EventKind::Refusal => "reduced",
-        EventKind::ProblemEnded => "safe",
-        EventKind::Cluster | EventKind::Change | EventKind::Access => "",
-    };
-    html! {
-        table.story {
-            @for Event { wall_ns, note, .. } in events {
-                tr {
-                    td.time { (text::time(*wall_ns)) }
-                    td.state { span class=(class(note.kind)) { (note.kind.text()) } }
-                    td.item { (note.to_string()) }
-                }
-            }
-        }
-    }
 }

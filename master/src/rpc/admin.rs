@@ -51,6 +51,20 @@ impl Reports {
         Ok(MasterReply::Erasure(ErasureReport { waiting, ..report }))
     }
 
+    /// Space, repairs and clients of the last day.
+    pub(super) async fn trends(&self) -> RpcResult {
+        let wall_ns = self.master.leader.wall_ns();
+        self.reader.query(|state| Ok(MasterReply::Trends(state.journal().trends().day_before(wall_ns)))).await
+    }
+
+    /// The reports of a chunkserver's stores.
+    pub(super) async fn figures_of(&self, server: common::ServerId) -> RpcResult {
+        let stores = self.reader.query(|state| Ok(state.storage().store_table())).await?;
+        let own = stores.iter().filter(|store| store.server == server).map(|store| store.store);
+        let own: Vec<_> = own.collect();
+        Ok(MasterReply::Figures(self.master.load_histories.of_stores(&own, std::time::Instant::now())))
+    }
+
     /// The clients that are connected, with their names.
     pub(super) async fn clients(&self) -> RpcResult {
         let mut clients = self.master.callers.clients(std::time::Instant::now());

@@ -102,6 +102,7 @@ fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Figures(_)
         | MasterReply::Scrubs(_)
         | MasterReply::Minutes(_)
+        | MasterReply::Trends(_)
         | MasterReply::Clients(_)
         | MasterReply::Largest(_)
         | MasterReply::Paths(_)

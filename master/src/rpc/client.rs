@@ -230,6 +230,8 @@ impl Rpc {
                     })
                     .await
             }
+            MasterRequest::Trends => self.reports.trends().await,
+            MasterRequest::FiguresOf { server } => self.reports.figures_of(server).await,
             MasterRequest::Clients => self.reports.clients().await,
             MasterRequest::Largest { path, limit } => {
                 self.reader

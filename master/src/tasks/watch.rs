@@ -1,12 +1,10 @@
 //! Monitoring by the leader: keeps the latest health report for metrics, records changes of health as events,
 //! and records the load of each minute.
 
+use super::minutes::MinuteRecorder;
 use crate::server::Master;
 use common::Principal;
-use common::load::Load;
-use common::wire::figures::FIGURES_MS;
 use common::wire::health::events::{EventKind, EventNote, LEADER_EVENT};
-use master_core::Command;
 use master_core::findings::Findings;
 use master_core::leader::ProblemWatch;
 use std::sync::Arc;
@@ -52,6 +50,7 @@ pub async fn run(master: Arc<Master>) {
 async fn monitor_term(master: &Master, term: u64) {
     let mut problems = ProblemWatch::default();
     let mut pace = ReportPace::default();
+    let mut minutes = MinuteRecorder::new(master, term);
     let mut was_kept = None;
 
     while master.leader.leading_term() == Some(term) {
@@ -76,7 +75,7 @@ async fn monitor_term(master: &Master, term: u64) {
             for note in master.leader.observations.mark_planned(&master.leader, notes) {
                 master.record_event(note, Some(term)).await;
             }
-            record_load(master, term).await;
+            minutes.on_report(master, &report).await;
         }
         tokio::time::sleep(pause).await;
     }
@@ -102,21 +101,6 @@ fn new_leader_note(master: &Master, term: u64) -> EventNote {
         &own,
         &format!("{own} was elected leader{how}, in term {term}"),
     )
-}
-
-async fn record_load(master: &Master, term: u64) {
-    if !master.keeps_events()
-        || master.leader.state().journal().load_history().has_minute(master.leader.wall_ns())
-    {
-        return;
-    }
-    let is_listed = |store| master.leader.state().storage().store(store).is_some();
-    let mut histories = master.load_histories.last_minute(Instant::now(), is_listed);
-    histories.retain(|history| history.samples.first().is_some_and(|(age_ms, _)| *age_ms <= 3 * FIGURES_MS));
-    if let Some(load) = Load::of_all(&histories) {
-        // Without a majority nothing is decided, and the next round tries again.
-        let _ = master.leader.propose(Command::Load(load.minute_totals()), Some(term)).await;
-    }
 }
 
 #[cfg(test)]

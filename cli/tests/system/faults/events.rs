@@ -154,7 +154,7 @@ fn the_busy_one_of_three_clients_is_named_and_a_limited_one_sees_only_its_own_ev
     let address = format!("http://{}/", c.cluster.master_config("m1").unwrap().http.unwrap());
     for page in ["", "clients"] {
         browser.open(&format!("{address}{page}"));
-        browser.wait_for("document.querySelector('.clients td')?.innerText === '<b>busy'");
+        browser.wait_for("document.querySelector('.connected td')?.innerText === '<b>busy'");
         browser.check_widths(page);
     }
     browser.open(&format!("{address}events"));

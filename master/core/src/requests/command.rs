@@ -7,6 +7,7 @@ use common::wire::chunk_master::{Register, ReplicaRemoval, StoreDetails, StoreRe
 use common::wire::client_master::snapshots::Interval;
 use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::figures::MinuteLoad;
+use common::wire::figures::trends::MinuteTrend;
 use common::wire::health::events::EventNote;
 use common::wire::objects::Deletion;
 use common::wire::s3_keys::NewS3Key;
@@ -161,6 +162,8 @@ pub enum Command {
     /// Deletes expired objects and uploads, if the bucket still has this revision of its lifecycle rules. Masters
     /// accept it with `Feature::Lifecycles`.
     ExpireObjects { bucket: FileId, revision: u64, deletions: Vec<Deletion> },
+    /// Records space, repairs and clients of the last minute. Masters accept it with `Feature::Trends`.
+    Trend(MinuteTrend),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

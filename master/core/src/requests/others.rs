@@ -121,6 +121,8 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         | MasterRequest::Remaining { .. }
         | MasterRequest::Scrubs
         | MasterRequest::Minutes
+        | MasterRequest::Trends
+        | MasterRequest::FiguresOf { .. }
         | MasterRequest::Clients
         | MasterRequest::Paths { .. }
         | MasterRequest::Figures { .. } => admin_query(Process),

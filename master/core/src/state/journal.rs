@@ -9,7 +9,7 @@ mod restore;
 use crate::Reply;
 use answers::AnswerCache;
 use events::Events;
-use load::LoadHistory;
+use load::{LoadHistory, TrendHistory};
 
 /// The digest is kept at each multiple of this many entries, so that masters can be compared.
 pub const DIGEST_EVERY_ENTRIES: u64 = 256;
@@ -25,6 +25,7 @@ pub struct Journal {
     clients: AnswerCache,
     events: Events,
     load_history: LoadHistory,
+    trends: TrendHistory,
     /// The number of applied entries, and a digest of all replies to them. Equal on all masters.
     applied_entries: u64,
     digest: u64,
@@ -47,6 +48,14 @@ impl Journal {
 
     pub(crate) fn events_mut(&mut self) -> &mut Events {
         &mut self.events
+    }
+
+    pub fn trends(&self) -> &TrendHistory {
+        &self.trends
+    }
+
+    pub(crate) fn trends_mut(&mut self) -> &mut TrendHistory {
+        &mut self.trends
     }
 
     pub fn load_history(&self) -> &LoadHistory {

@@ -25,6 +25,7 @@ use common::wire::chunk_master::StoreDetails;
 use common::wire::client_master::{Policy, Quota};
 use common::wire::erasure::ErasurePolicy;
 use common::wire::figures::MinuteLoad;
+use common::wire::figures::trends::MinuteTrend;
 use common::wire::frame::Kind;
 use common::wire::objects::ContentTag;
 use common::wire::objects::lifecycle::LifecycleForm;
@@ -272,6 +273,8 @@ pub(crate) enum Part {
     LifecycleForms(Vec<(FileId, Arc<LifecycleForm>)>),
     /// Empty before `Feature::StoreDrains`.
     DrainingStores(Vec<(StoreId, ())>),
+    /// Empty before `Feature::Trends`.
+    Trends(Vec<(i64, MinuteTrend)>),
 }
 
 pub(crate) fn rows_of<'a, K: Clone + 'a, V: 'a>(

@@ -4,6 +4,7 @@ use crate::access::limited::world;
 use crate::driver::{Driver, code};
 use common::problem::{ProblemCode, Subject};
 use common::wire::client_master::{MasterRequest, Mutation, Quota};
+use common::wire::figures::trends::{BusyClient, MinuteTrend};
 use common::wire::figures::{MINUTES_PER_DAY, MinuteLoad};
 use common::wire::health::Severity;
 use common::wire::health::events::{EVENTS_MAX, EventKind, EventNote, EventQuery};
@@ -172,6 +173,19 @@ fn a_full_quota_is_one_problem_under_any_name() {
         assert_eq!(code(&d.mutate(Mutation::Rename { from, to, replace: false })), None);
     }
     assert_eq!(notes.len(), 1, "{notes:?}");
+}
+
+#[test]
+fn space_and_clients_of_a_day_outlive_a_restart() {
+    let mut d = Driver::new();
+    let clients = vec![BusyClient { name: "batch7".into(), ..BusyClient::default() }];
+    let trend = MinuteTrend { used_bytes: 7, clients, ..MinuteTrend::default() };
+    for minute in [0, 700, i64::from(MINUTES_PER_DAY)] {
+        d.wall_ns = minute * 60_000_000_000;
+        d.apply(Command::Trend(trend.clone()));
+    }
+    assert_eq!(d.reread().journal().trends().day_before(d.wall_ns), [(740, trend.clone()), (0, trend)]);
+    assert!(!d.state.journal().trends().has_minute(0), "a minute is dropped after a day");
 }
 
 #[test]

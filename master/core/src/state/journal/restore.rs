@@ -16,6 +16,7 @@ impl Journal {
             Part::Clients(list) => self.clients.restore(list),
             Part::Events(list) => list.into_iter().for_each(|recorded| self.events.put(recorded)),
             Part::OpenProblems(list) => self.events.restore_problems(list),
+            Part::Trends(list) => self.trends.restore(list),
             Part::LoadHistory(list) => self.load_history.restore(list),
             other => return Some(other),
         }

@@ -204,6 +204,8 @@ fn requests_reach_only_what_lies_within_the_root() {
         MasterRequest::SlowRequests,
         MasterRequest::HasSpace,
         MasterRequest::Scrubs,
+        MasterRequest::Trends,
+        MasterRequest::FiguresOf { server: common::ServerId(1) },
         MasterRequest::Backup { id: 1, from: 0 },
         MasterRequest::StoreDetails { after: StoreId(0), limit: 9 },
         access(AccessRequest::Admit { applicant: applicant.clone() }),
