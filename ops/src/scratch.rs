@@ -50,7 +50,8 @@ impl ScratchDir {
                     let path = [&directory[..], b"/", &entry.name[..]].concat();
                     match entry.attr.kind {
                         FileKind::Directory => directories.push(path),
-                        FileKind::File if entry.attr.count > 0 => files.push(path),
+                        // The loads make no hard links, so a file with another name is somebody else's.
+                        FileKind::File if entry.attr.count > 0 && entry.attr.links == 1 => files.push(path),
                         _ => {}
                     }
                 }

@@ -5,7 +5,7 @@ use super::{WaitProgress, fetch_health};
 use crate::admin::replicas;
 use crate::admin::stores::{resolve_server, resolve_stores};
 use crate::admin::strips::CodedRepairs;
-use crate::args::StoreName;
+use crate::args::{ServerName, StoreName};
 use crate::support::failures::refusal;
 use crate::support::output::{plural, print_json};
 use client::{Client, RepairItem};
@@ -23,6 +23,22 @@ enum Subject {
 }
 
 impl Subject {
+    /// Refuses a name that fits both a host and a store: a full host could be taken for empty.
+    async fn resolve(client: &Client, name: ServerName) -> anyhow::Result<Subject> {
+        if let Some(store) = name.as_store()
+            && let ServerName::Host(host) = &name
+        {
+            let details = client.store_details().await?;
+            anyhow::ensure!(
+                !details.iter().any(|(_, place)| place.host.eq_ignore_ascii_case(host)),
+                "{host} can mean a host or a store: name the host's chunkserver as `cairn admin servers` shows it, \
+                 or write store:{store}"
+            );
+            return Ok(Subject::Store(store));
+        }
+        resolve_server(client, name).await.map(Subject::Server)
+    }
+
     fn covers(self, store: &StoreInfo) -> bool {
         self == Subject::Server(store.server) || self == Subject::Store(store.store)
     }
@@ -151,7 +167,7 @@ pub async fn drain(
 ) -> anyhow::Result<()> {
     let subject = match name {
         Some(StoreName::Store(store)) => Some(Subject::Store(store)),
-        Some(StoreName::AllOf(server)) => Some(Subject::Server(resolve_server(client, server).await?)),
+        Some(StoreName::AllOf(server)) => Some(Subject::resolve(client, server).await?),
         None => None,
     };
     match subject {

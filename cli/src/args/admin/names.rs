@@ -10,6 +10,14 @@ pub enum ServerName {
     Host(String),
 }
 
+impl ServerName {
+    /// The store that this name can also mean: a host may be called `s2`.
+    pub fn as_store(&self) -> Option<StoreId> {
+        let ServerName::Host(host) = self else { return None };
+        store_id(host).ok().map(StoreId)
+    }
+}
+
 /// A store, or all stores of a chunkserver, as named on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreName {
@@ -36,9 +44,12 @@ pub fn store_name(text: &str) -> Result<StoreName, String> {
     store.or_else(|why| server_name(text).map(StoreName::AllOf).map_err(|_| why))
 }
 
-/// Like `store_name`, but a bare number is a chunkserver.
+/// Parses `store:s3`, or the name of a server. Only the cluster knows whether `s3` is a store or a host.
 pub fn drained_name(text: &str) -> Result<StoreName, String> {
-    server_id(text).map_or_else(|| store_name(text), |id| Ok(StoreName::AllOf(ServerName::Id(id))))
+    match text.strip_prefix("store:") {
+        Some(store) => store_id(store).map(|id| StoreName::Store(StoreId(id))),
+        None => server_name(text).map(StoreName::AllOf),
+    }
 }
 
 /// Parses a count such as `5000`, `200k` or `1M`.
@@ -63,7 +74,9 @@ mod tests {
             ["S3", "cs3"].map(store_name),
             [Ok(StoreName::Store(StoreId(3))), Ok(StoreName::AllOf(ServerName::Id(ServerId(3))))]
         );
-        assert_eq!(["3", "s3", "node3"].map(drained_name), ["cs3", "s3", "node3"].map(store_name));
+        let stores = ["s03", "3", "node3"].map(|text| server_name(text).unwrap().as_store());
+        assert_eq!(stores, [Some(StoreId(3)), None, None]);
+        assert_eq!(["3", "store:s3", "node3"].map(drained_name), ["cs3", "s3", "node3"].map(store_name));
         assert_eq!(store_name("store3"), Ok(StoreName::AllOf(ServerName::Host("store3".into()))));
     }
 }
