@@ -48,7 +48,11 @@ impl Savepoint {
         history: &mut History,
         sharing: &mut Sharing,
     ) {
+        // The quota that has refused the change is still to be counted.
+        let refusals = std::mem::take(namespace.quota_refusals_mut());
         *namespace = self.namespace;
+        *namespace.quota_refusals_mut() = refusals;
+
         *storage = self.storage;
         *history = self.history;
         *sharing = self.sharing;

@@ -423,6 +423,21 @@ impl Tree {
         absolute_path(top, path)
     }
 
+    /// Like `path_of`, but gives up in large directories. Any tenant can cause events, and must not keep the
+    /// leader busy with them.
+    pub(crate) fn path_for_event(&self, id: FileId) -> Option<Vec<u8>> {
+        const SEARCHED_ENTRIES_MAX: usize = 10_000;
+
+        let left = std::cell::Cell::new(SEARCHED_ENTRIES_MAX);
+        let (top, path) = self.path_by_names(id, |parent, child| {
+            let mut entries = self.entries(parent).take(left.get()).enumerate();
+            let (skipped, (_, name)) = entries.find(|(_, (id, _))| *id == child)?;
+            left.set(left.get() - skipped - 1);
+            Some(name)
+        })?;
+        absolute_path(top, path)
+    }
+
     /// The paths of these directories, omitting deleted ones. Each ancestor is scanned only once, however
     /// many of the directories it contains.
     pub fn paths_of(&self, directories: &[FileId]) -> impl Iterator<Item = (FileId, Vec<u8>)> {

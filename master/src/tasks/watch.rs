@@ -71,7 +71,11 @@ async fn monitor_term(master: &Master, term: u64) {
             if master.keeps_events() {
                 problems.set_open_problems(master.leader.state().journal().events().open_problems());
             }
-            let notes = problems.on_report(&report, &master.leader.state());
+            // The search for names must not hold the lock that changes wait for.
+            let state = master.leader.state().clone();
+            let notes = problems.on_report(&report, &state);
+            drop(state);
+
             for note in master.leader.observations.mark_planned(&master.leader, notes) {
                 master.record_event(note, Some(term)).await;
             }

@@ -112,7 +112,7 @@ impl AuditedAction {
                     .tree()
                     .directory_at(path)
                     .ok()
-                    .and_then(|id| state.namespace().tree().path_of(id));
+                    .and_then(|id| state.namespace().tree().path_for_event(id));
                 snapshots_action(named.as_ref().unwrap_or(path), change)
             }
             MasterRequest::Mutate { mutation, .. }
@@ -159,7 +159,7 @@ impl AuditedAction {
     fn with_absolute_path(self, state: &Metadata) -> AuditedAction {
         let tree = state.namespace().tree();
         let Some(path) = self.path.as_deref().filter(|path| path.starts_with(b"@")) else { return self };
-        let Some(absolute) = tree.directory_at(path).ok().and_then(|id| tree.path_of(id)) else {
+        let Some(absolute) = tree.directory_at(path).ok().and_then(|id| tree.path_for_event(id)) else {
             return self;
         };
 

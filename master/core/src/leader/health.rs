@@ -507,7 +507,7 @@ impl<'a> HealthCheck<'a> {
         match subject {
             Subject::Store(id) => self.stores.get(&id).map(|_| self.name_of_store(id)),
             Subject::Directory(id) if self.tree.inodes().contains_key(&id) => {
-                Some(format!("{} ({id})", printable(&self.tree.path_of(id)?)))
+                Some(format!("{} ({id})", printable(&self.tree.path_for_event(id)?)))
             }
             _ => None,
         }

@@ -160,7 +160,7 @@ fn object_phrase(key: &ProblemKey, state: &Metadata) -> String {
     });
     match (beginning, subject) {
         (Some(note), _) => format!(", which began with: {}", note.text),
-        (None, Some(Subject::Directory(id))) => format!(" for a deleted directory ({id})"),
+        (None, Some(Subject::Directory(id))) => format!(" for a directory ({id})"),
         (None, _) if key.object.is_empty() => String::new(),
         (None, _) => format!(" for {}", key.object),
     }

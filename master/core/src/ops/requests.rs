@@ -79,6 +79,7 @@ impl Requests<'_> {
         {
             return MasterReply::refused(Code::ClientEnded, request);
         }
+        self.namespace.quota_refusals_mut().begin_change();
         let reply = match (self.lookup().check_condition(entry, by, whole), by) {
             // This refusal is remembered, so no duplicate of the request is applied, whatever clock the next
             // leader has.

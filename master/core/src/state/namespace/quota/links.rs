@@ -136,7 +136,9 @@ impl Namespace {
         affected.into_iter().try_for_each(|directory| {
             let old = before.quota_usage(step, directory);
             let new = self.quota_usage(step, directory);
-            before.within_quotas(step, directory, old, new, |at| at != directory)
+            before
+                .within_quotas(step, directory, old, new, |at| at != directory)
+                .inspect_err(|_| self.quota_refusals.on_failed_check(directory))
         })
     }
 

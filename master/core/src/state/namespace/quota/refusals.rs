@@ -7,7 +7,6 @@ use crate::small_map::SmallMap;
 use common::wire::client_master::MasterReply;
 use common::{Code, FileId};
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Beyond this many quotas, the one whose last refusal is the oldest is forgotten.
@@ -22,17 +21,22 @@ pub(crate) struct RefusedChanges {
     pub(crate) last_ns: u64,
 }
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(crate) struct QuotaRefusals {
     /// The quota whose check has failed during the present change. A `Refusal` cannot carry it: that goes to
-    /// clients, which may not see the directory. Clones share the cell, so that it outlasts a rollback.
-    failed_check: Arc<AtomicU64>,
+    /// clients, which may not see the directory. It is atomic because checks only borrow the state.
+    failed_check: AtomicU64,
     by_quota: SmallMap<FileId, RefusedChanges>,
 }
 
 impl QuotaRefusals {
     pub(crate) fn of(&self, quota: FileId) -> Option<RefusedChanges> {
         self.by_quota.get(&quota).copied()
+    }
+
+    /// Forgets the checks that queries have made since the last change.
+    pub(crate) fn begin_change(&mut self) {
+        *self.failed_check.get_mut() = NO_QUOTA;
     }
 
     /// A failed check is no refusal yet, since delegations only ask whether there is headroom.
@@ -58,6 +62,13 @@ impl QuotaRefusals {
     }
 }
 
+impl Clone for QuotaRefusals {
+    fn clone(&self) -> QuotaRefusals {
+        let failed_check = AtomicU64::new(self.failed_check.load(Ordering::Relaxed));
+        QuotaRefusals { failed_check, by_quota: self.by_quota.clone() }
+    }
+}
+
 /// Leaves out the counts, so that equal states print alike.
 impl fmt::Debug for QuotaRefusals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -68,6 +79,18 @@ impl fmt::Debug for QuotaRefusals {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_checks_of_queries_blame_no_quota() {
+        let refused = MasterReply::refused(Code::QuotaExceeded, "it is full");
+        let mut refusals = QuotaRefusals::default();
+        let of_reader = refusals.clone();
+        refusals.on_failed_check(FileId(1));
+        refusals.begin_change();
+        of_reader.on_failed_check(FileId(2));
+        refusals.on_reply(&refused, 0);
+        assert!(refusals.by_quota.is_empty());
+    }
 
     #[test]
     fn only_refusals_count_and_only_those_of_the_latest_quotas() {
