@@ -13,7 +13,7 @@ const START: &[u8] = b"CAIRNSND\x01\0\0\0";
 fn sample() -> Vec<Vec<Vec<u8>>> {
     let file = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/format-1.cairn")).unwrap();
     let mut streams: Vec<Vec<Vec<u8>>> = vec![];
-    let mut rest: _ = &file[..];
+    let mut rest = &file[..];
     while !rest.is_empty() {
         if let Some(frames) = rest.strip_prefix(START) {
             streams.push(vec![]);

@@ -57,7 +57,8 @@ pub async fn check(client: &Client, to: &[u8], what: &str, size: CopySize) -> an
         return Ok(());
     }
     let above = std::iter::successors(Some(to), |at| (*at != b"/").then(|| parent(at)));
-    let above = Vec::from_iter(above.filter(|dir| !crate::support::paths::is_above_own_directory(client, dir)));
+    let above =
+        Vec::from_iter(above.filter(|dir| !crate::support::paths::is_above_own_directory(client, dir)));
     // Ignore errors, since `to` may be new.
     let usages = above.into_iter().map(|dir| async move { Some((dir, client.usage(dir).await.ok()?)) });
     let usages: Vec<(&[u8], Usage)> = futures::future::join_all(usages).await.into_iter().flatten().collect();

@@ -155,7 +155,7 @@ impl AuditedAction {
         settings.filter_map(|setting| AuditedAction::of(state, &alone(setting.mutation(path)))).collect()
     }
 
-    /// Mounts and gateways name a directory by its id, which tells a reader nothing. This puts its path there.
+    /// Mounts name a directory by its id, which tells a reader nothing. This puts its path there.
     fn with_absolute_path(self, state: &Metadata) -> AuditedAction {
         let tree = state.namespace().tree();
         let Some(path) = self.path.as_deref().filter(|path| path.starts_with(b"@")) else { return self };

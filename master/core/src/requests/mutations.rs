@@ -61,7 +61,9 @@ fn set_lifecycle(request: &SetLifecycle) -> Description<'_> {
         .max_len(&bucket.path, PATH_BYTES_MAX)
         .invalid_if(is_large, "at most 1000 rules with 48 KiB")
         .limited(Confinement::Mutation(limit_object_change))
-        .conflicts(|conflicts, _| conflicts.conflict_of_keys(bucket, [(vec![], PathUse::LooksUp)]));
+        .conflicts(|conflicts, _| {
+            conflicts.conflict_of_keys(bucket, [UsedKey { names: vec![], how: PathUse::LooksUp }])
+        });
     if rules.is_empty() { any.also_on_full_disk() } else { any }
 }
 

@@ -2,8 +2,8 @@
 
 use super::episodes::{Episode, episodes_of};
 use super::view::{
-    AdminState, AdminSubject, ChunkRow, ClusterReport, FilesView, NoReport, PathContent, RestrictedParts, TenantsView,
-    View, store_problems,
+    AdminState, AdminSubject, ChunkRow, ClusterReport, FilesView, NoReport, PathContent, RestrictedParts,
+    TenantsView, View, store_problems,
 };
 use crate::server::Master;
 use common::limits::{LAYOUT_PAGE_MAX, LIST_PAGE_MAX};
@@ -182,7 +182,6 @@ impl DataSource {
         else {
             return unexpected();
         };
-
 
         let mut gaps = vec![];
         let details = self.store_details(stores.len(), &mut gaps).await;
