@@ -16,8 +16,6 @@ use std::sync::Arc;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::SignalKind;
 
-/// Prefix of the line on standard output that announces that the gateway is ready.
-pub const READY_PREFIX: &str = "serving S3 on ";
 /// Length of the listen backlog. S3 clients open hundreds of connections at once.
 const BACKLOG: u32 = 4096;
 
@@ -54,7 +52,8 @@ async fn serve(client: Client, args: S3) -> anyhow::Result<()> {
         http::start(addr, routes(gateway.clone()))?;
     }
     let mut signals = ops::shutdown::service_signal()?;
-    print_line(format_args!("{READY_PREFIX}{scheme}://{}", listener.local_addr()?));
+    // `cairn up` takes the first line on standard output as the sign of readiness.
+    print_line(format_args!("serving S3 on {scheme}://{}", listener.local_addr()?));
     if let Err(error) = background::notify_systemd() {
         tracing::warn!(%error, "cannot tell systemd that the gateway is ready");
     }

@@ -25,6 +25,7 @@ use ops::shell::shell_quote;
 use s3_gateway::Gateway;
 use start::{accept_size, reduced_replication, set_up_new_cluster, start};
 use start_notice::StartNotice::{JoinIncomplete, NoDashboard, NoGateway, WaitsForHosts};
+use start_notice::{READY_FILE, record_ready};
 use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -37,8 +38,6 @@ const RECORD_MASTERS_INTERVAL: Duration = Duration::from_secs(10);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a running cluster checks whether its directory was deleted, and whether a log is too large.
 const DIR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A file that exists while the cluster is up.
-const READY_FILE: &str = "up.ready";
 const BACKGROUND_LOG: &str = "up.log";
 
 pub fn up(mut args: Up, cluster: Option<&str>) -> anyhow::Result<()> {
@@ -87,7 +86,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
         cluster.check_addresses_free().await?;
         if let Some((addr, true)) = cluster.dashboard_address() {
             has_dashboard = false;
-            eprint_line(format_args!("cairn: {NoDashboard}: {addr} is in use by another program"));
+            NoDashboard.report(cluster.dir(), &format!("{addr} is in use by another program"));
         }
         let (client, is_up) = start(&mut cluster, spec, args).await?;
         let few = match &client {
@@ -205,18 +204,6 @@ async fn record_masters(cluster: &Cluster, client: &Client) {
     }
 }
 
-/// Records whether the cluster is up. The file is renamed, which needs no space on a full disk.
-fn record_ready(dir: &Path, is_ready: bool) -> std::io::Result<()> {
-    let starting = dir.join("up.starting");
-    let ready = dir.join(READY_FILE);
-    let (from, to) = if is_ready { (starting, ready) } else { (ready, starting) };
-    match std::fs::rename(from, &to) {
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound && !to.exists() => std::fs::write(to, ""),
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        done => done,
-    }
-}
-
 /// Reports a chunkserver's exit to the masters. Its supervisor process normally does that, but has exited,
 /// too.
 fn report_exit(cluster: &Cluster, name: &str) {
@@ -256,16 +243,16 @@ fn detach(args: &Up) -> anyhow::Result<()> {
     for line in output.lines().filter(|line| line.starts_with("cairn: ")) {
         eprint_line(format_args!("{line}"));
     }
-    if JoinIncomplete.is_in(&output) {
+    if JoinIncomplete.was_reported(&args.dir)? {
         bail!("its servers keep trying; `cairn down --dir {}` stops them", shell_quote(&args.dir));
     }
-    if !WaitsForHosts.is_in(&output) {
+    if !WaitsForHosts.was_reported(&args.dir)? {
         println!("cluster is up after {:.1} s in {}", began.elapsed().as_secs_f64(), args.dir.display());
     }
-    if !NoGateway.is_in(&output) {
+    if !NoGateway.was_reported(&args.dir)? {
         s3_gateway::print_usage(&args.dir);
     }
-    if !NoDashboard.is_in(&output) {
+    if !NoDashboard.was_reported(&args.dir)? {
         print_dashboard_url(&args.dir);
     }
     let others_join = is_for_several_hosts(args);

@@ -4,7 +4,7 @@ use super::start_notice::StartNotice::NoGateway;
 use crate::admin::s3_keys::env_file::{self, KeyPair};
 use crate::admin::s3_keys::{ensure_certificate, unrestricted_key};
 use crate::args::s3::DEFAULT_ADDRESS;
-use crate::servers::s3::{READY_PREFIX, listen_error};
+use crate::servers::s3::listen_error;
 use crate::support::output::{eprint_line, print_line};
 use anyhow::{Context, bail};
 use client::Client;
@@ -96,7 +96,7 @@ impl Gateway {
             Ok(gateway) => Ok(Some(gateway)),
             Err(error) if arg.is_some() => Err(error.context("--s3")),
             Err(error) => {
-                eprint_line(format_args!("cairn: {NoGateway}: {error:#}"));
+                NoGateway.report(dir, &format!("{error:#}"));
                 Ok(None)
             }
         }
@@ -119,7 +119,7 @@ impl Gateway {
             .context("start the gateway")?;
         let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
         match tokio::time::timeout(START_TIMEOUT, lines.next_line()).await {
-            Ok(Ok(Some(line))) if line.starts_with(READY_PREFIX) => Ok(Gateway { child, log }),
+            Ok(Ok(Some(_))) => Ok(Gateway { child, log }),
             Ok(_) => bail!("the gateway has ended at once; see {}", log.display()),
             Err(_) => {
                 bail!("the gateway is not ready after {} s; see {}", START_TIMEOUT.as_secs(), log.display())

@@ -62,7 +62,7 @@ pub async fn wait_until_healthy(cluster: &mut Cluster) -> anyhow::Result<Option<
         eprint_line(format_args!("cairn: the other servers of this host go on"));
     }
     if healthy.is_none() {
-        eprint_line(format_args!("cairn: {WaitsForHosts}"));
+        WaitsForHosts.report(cluster.dir(), "more than half of the masters must run");
     }
     Ok(healthy)
 }
@@ -158,10 +158,7 @@ impl NewServers {
             let is_late = began.elapsed() > OTHER_HOSTS_TIMEOUT;
             if let Some(name) = self.0.iter().find(|name| is_late || cluster.pid(name).is_none()) {
                 let log = cluster.dir().join(name).join("log.txt");
-                eprint_line(format_args!(
-                    "cairn: {JoinIncomplete}: {name} does not work; see {}",
-                    log.display()
-                ));
+                JoinIncomplete.report(cluster.dir(), &format!("{name} does not work; see {}", log.display()));
                 return Ok(false);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
