@@ -203,3 +203,22 @@ fn few_files_extend_or_change_the_whole_metadata() {
     }
     assert!(faults.is_empty(), "borrow only the owners that are needed:\n{}", faults.join("\n"));
 }
+
+/// The owners take their parts in turn, so the compiler cannot see that none takes a new one.
+#[test]
+fn each_part_of_a_raft_snapshot_is_restored() {
+    let all = sources("master/core/src");
+    let table = all.iter().find(|source| source.path.ends_with("state/parts.rs")).unwrap();
+    let variants = table.text.split("enum Part {").nth(1).unwrap().split("\n}").next().unwrap();
+    let names = variants.lines().filter_map(|line| line.strip_prefix("    "));
+    let names = names.filter(|line| line.starts_with(char::is_uppercase)).flat_map(|line| words(line).next());
+
+    let restorers = all.iter().filter(|source| source.path.ends_with("/restore.rs"));
+    let restored: Vec<&str> = restorers
+        .flat_map(|source| source.product().split("Part::").skip(1))
+        .flat_map(|rest| words(rest).next())
+        .collect();
+    // Fragments are joined before.
+    let missing: Vec<&str> = names.filter(|name| *name != "Fragment" && !restored.contains(name)).collect();
+    assert!(missing.is_empty(), "the `restore.rs` of no owner takes {missing:?}");
+}
