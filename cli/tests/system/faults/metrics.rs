@@ -126,6 +126,11 @@ fn servers(c: &MountedCluster) -> Vec<String> {
     c.cluster.names().unwrap().iter().map(|name| http(name).expect("each server has a port")).collect()
 }
 
+fn run(c: &MountedCluster, args: &[&str]) {
+    let mut command = std::process::Command::new(crate::support::cairn());
+    assert!(command.arg("--cluster").arg(c.cluster.dir()).args(args).status().unwrap().success());
+}
+
 /// Adds files to a directory, and lowers its quota so far that it refuses the next entry.
 fn exceed_quota(c: &MountedCluster, n: u64) {
     let limit = |entries| {
@@ -180,10 +185,8 @@ fn all_processes_export_the_metrics_of_the_table_and_each_moves() {
     }
     let mut scrapes = Scrapes::default();
     all.iter().for_each(|addr| scrapes.add(addr));
-    for args in [&["mkdir", "/source"][..], &["mirror", "/source", "/copy"]] {
-        let mut command = std::process::Command::new(crate::support::cairn());
-        assert!(command.arg("--cluster").arg(c.cluster.dir()).args(args).status().unwrap().success());
-    }
+    run(&c, &["mkdir", "/source"]);
+    run(&c, &["mirror", "/source", "/copy"]);
     load(&c, 0);
     all.iter().for_each(|addr| scrapes.add(addr));
 
@@ -216,9 +219,13 @@ fn all_processes_export_the_metrics_of_the_table_and_each_moves() {
     };
     let all_up = || c.runtime.block_on(c.client.stores()).unwrap().iter().all(|store| store.up);
     until("a store does not return", all_up);
-    for path in ["/read", "/written"] {
-        c.runtime.block_on(c.client.create_with(path.as_bytes(), &vec![5; 3_000_000])).unwrap();
-    }
+    let bytes = vec![5; 3_000_000];
+    c.runtime.block_on(c.client.create_with(b"/written", &bytes)).unwrap();
+    // A put seals its chunk. Otherwise the mount would wait for the primary to tell the length.
+    let local = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&local, &bytes).unwrap();
+    run(&c, &["put", local.path().to_str().unwrap(), "/read"]);
+    assert!(config("/read").sealed.is_some());
     let worker_of = |store: StoreId| c.cluster.worker_pid(&server(store).to_string()).unwrap();
 
     // All replicas are stopped, so the mount asks a second one, whichever it has chosen first.
@@ -231,7 +238,7 @@ fn all_processes_export_the_metrics_of_the_table_and_each_moves() {
         scrapes.moved.contains(CLIENT_HEDGED_READS.name)
     });
     replicas.iter().for_each(|worker| signal(*worker, "CONT").unwrap());
-    assert!(reader.join().unwrap() == vec![5; 3_000_000]);
+    assert!(reader.join().unwrap() == bytes);
     until("a replica does not return", all_up);
 
     // The masters end the lease of a store that is stopped, and the mount writes again.
