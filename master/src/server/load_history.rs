@@ -7,6 +7,7 @@ use common::wire::figures::{
 };
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 /// Of older samples, only one in `DOWNSAMPLING_FACTOR` is kept. An hour then takes 80 KB per store, not 260
@@ -72,6 +73,17 @@ impl LoadHistories {
             recent.map(|(age, sample)| (age, sample.figures)).collect()
         };
         stores.iter().map(|(&store, samples)| StoreHistory { store, samples: recent(samples) }).collect()
+    }
+
+    /// The bytes for new replicas that stores have reported in a period. Reports from before `term_began` are no
+    /// base for a difference, since another leader may have counted what followed them.
+    pub fn copied_bytes(&self, period: Range<Instant>, term_began: Instant) -> u64 {
+        let stores = self.0.lock();
+        let pairs = stores.values().flat_map(|samples| samples.iter().zip(samples.iter().skip(1)));
+        pairs
+            .filter(|(earlier, later)| earlier.at >= term_began && period.contains(&later.at))
+            .map(|(earlier, later)| later.figures.copied_bytes.saturating_sub(earlier.figures.copied_bytes))
+            .fold(0, u64::saturating_add)
     }
 
     /// The reports of these stores, which share `FIGURES_SAMPLES_MAX` equally.
@@ -201,5 +213,19 @@ mod tests {
             after = first.samples.last().expect("it is not empty").0;
         }
         assert_eq!(samples, 110 * stores as usize);
+    }
+
+    #[test]
+    fn copies_count_once_even_if_the_store_has_fallen_silent() {
+        let histories = LoadHistories::default();
+        let began = Instant::now();
+        let at = |seconds: u64| began + Duration::from_secs(seconds);
+        for (seconds, copied_bytes) in [(0, 100), (5, 102), (10, 120), (70, 127), (75, 0)] {
+            let figures = StoreFigures { copied_bytes, ..StoreFigures::default() };
+            histories.add(StoreId(1), figures, None, at(seconds));
+        }
+        assert_eq!(histories.copied_bytes(began..at(60), began), 20);
+        assert_eq!(histories.copied_bytes(at(60)..at(120), began), 7);
+        assert_eq!(histories.copied_bytes(at(60)..at(120), at(60)), 0, "another master has led in between");
     }
 }

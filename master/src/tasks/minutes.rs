@@ -12,6 +12,9 @@ use std::time::Instant;
 /// Collects the present minute during one term.
 pub(super) struct MinuteRecorder {
     term: u64,
+    term_began: Instant,
+    /// When the counts for the next record began.
+    minute_began: Instant,
     /// The most under-replicated chunks in a report since the last record.
     under_replicated: u64,
 }
@@ -20,7 +23,8 @@ impl MinuteRecorder {
     pub(super) fn new(master: &Master, term: u64) -> MinuteRecorder {
         // What clients did before this term belongs to no minute of it.
         master.callers.take_tally();
-        MinuteRecorder { term, under_replicated: 0 }
+        let now = Instant::now();
+        MinuteRecorder { term, term_began: now, minute_began: now, under_replicated: 0 }
     }
 
     pub(super) async fn on_report(&mut self, master: &Master, report: &Findings) {
@@ -45,11 +49,13 @@ impl MinuteRecorder {
         // The counts also begin again if they cannot be recorded, so that no record covers many minutes.
         let tally = master.callers.take_tally();
         let under_replicated = std::mem::take(&mut self.under_replicated);
+        let minute = self.minute_began..Instant::now();
+        self.minute_began = minute.end;
         if !master.keeps_events() || !master.leader.state().has(Feature::Trends) {
             return None;
         }
 
-        let copied_bytes = last_minute(master).map_or(0, |load| (load.copied_bytes * 60.0) as u64);
+        let copied_bytes = master.load_histories.copied_bytes(minute, self.term_began);
         let state = master.leader.state();
         let stores = state.storage().store_table();
         let used = stores.iter().filter(|store| !store.given_up).map(|store| store.used);
