@@ -47,6 +47,11 @@ pub struct Verified {
     pub names: u64,
 }
 
+/// Whether a side has refused because of its state or the caller's rights.
+fn is_lasting_refusal(error: &Error) -> bool {
+    error.code() == Some(client::Code::NoRight) || matches!(error.reason(), Error::Refused(_))
+}
+
 impl Pair {
     /// Ends an unfinished transfer, or else takes a snapshot and sends it. Health warns on both sides if three
     /// times `period_ms` pass without a newer copy.
@@ -59,11 +64,14 @@ impl Pair {
         let source = self.source.open(false).await?;
         // A directory is not made where it would be refused.
         self.refuse_overlap(self.copy.cluster() == Some(source.site.cluster))?;
+        // A mirror with a period keeps its new directory, so that health can warn of it.
+        let is_tentative = period_ms.is_none() && self.copy.is_missing().await;
         let mut copy = self.copy.open(true).await?;
         self.refuse_overlap(copy.site.cluster == source.site.cluster)?;
         require!(source.site != copy.site, "the two sides are the same directory");
         let copy_name = self.copy.name().to_owned();
         refuse_if_promoted(&copy.all, source.site).at(|| &copy_name)?;
+
         if copy.all.state.transfer.is_some() {
             copy = self.check_interruption(discards_changes).await?;
             // The notice of the interrupted round may have been lost with its link.
@@ -84,7 +92,12 @@ impl Pair {
 
         let peer = Peer { site: copy.site, name: copy_name.clone(), period_ms };
         let prepare = Request::Prepare { peer: peer.clone(), base, goal: resumed.map(|point| point.goal) };
-        let Description { all, .. } = self.source.ask(prepare).await?;
+        let prepared = self.source.ask(prepare).await;
+        if is_tentative && prepared.as_ref().is_err_and(is_lasting_refusal) {
+            self.copy.remove_new_directory().await;
+        }
+
+        let Description { all, .. } = prepared?;
         let mirror = all.state.mirrors.iter().find(|mirror| mirror.peer == copy.site);
         let goal = mirror
             .and_then(|mirror| all.numbered(mirror.goal?))

@@ -14,6 +14,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How many files are looked up in advance.
@@ -29,12 +30,19 @@ pub(crate) const LIVE: u64 = 0;
 /// proves nothing: a hold can be refused, expire, or be passed by force.
 pub async fn holding<T>(directory: &Directory, of: &Header, work: impl Future<Output = T>) -> T {
     let name = format!("send-{:04x}", rand::random::<u16>());
+    // The masters record a missing right as an event. A client that is limited to a directory knows that it
+    // holds no snapshots, and others learn it from the first refusal.
+    let may_hold = AtomicBool::new(directory.client().directory() == b"/");
     let hold = async |ms| {
+        if !may_hold.load(Ordering::Relaxed) {
+            return;
+        }
         for snapshot in [&of.base_name, &of.goal_name].into_iter().filter(|name| !name.is_empty()) {
             let change =
                 SnapshotChange::Hold { snapshot: snapshot.clone(), hold: name.clone(), ms: Some(ms) };
             if let Err(error) = directory.manage(change).await {
                 tracing::debug!(%error, "cannot hold a snapshot");
+                may_hold.store(error.code() != Some(Code::NoRight), Ordering::Relaxed);
             }
         }
     };

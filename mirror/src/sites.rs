@@ -15,6 +15,7 @@ use crate::record::ResumePoint;
 use crate::stream::Stream;
 use client::Client;
 use common::ClusterId;
+use common::wire::client_master::ExpectedKind;
 use common::wire::client_master::snapshots::{MirrorRole, SnapshotId};
 use endpoint::{Call, Endpoint};
 use ssh::Connection;
@@ -75,6 +76,21 @@ impl Site {
     /// The cluster, if that is known without a call.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         if let Way::Client(endpoint) = &self.way { Some(endpoint.cluster()) } else { None }
+    }
+
+    /// Whether the directory is known not to exist. No request asks that over ssh.
+    pub(crate) async fn is_missing(&mut self) -> bool {
+        let Way::Client(endpoint) = &self.way else { return false };
+        let found = endpoint.client().lookup(&self.path).await;
+        found.is_err_and(|error| error.code() == Some(client::Code::NotFound))
+    }
+
+    /// Removes a directory that was missing before `open`. The masters refuse if it has got entries meanwhile.
+    pub(crate) async fn remove_new_directory(&mut self) {
+        let Way::Client(endpoint) = &self.way else { return };
+        if let Err(error) = endpoint.client().remove(self.path.clone(), ExpectedKind::Directory, None).await {
+            tracing::warn!(%error, "cannot remove the new directory {}", self.name);
+        }
     }
 
     pub(crate) async fn open(&mut self, creates: bool) -> Result<Description> {

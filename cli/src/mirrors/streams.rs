@@ -3,6 +3,7 @@
 use crate::args::{Receive, Send};
 use crate::files::snapshot::{find_snapshot, open_directory, print_reached, tell};
 use crate::support::connect::{run_to_end, with_client};
+use crate::support::failures::refusal;
 use crate::support::find_cluster::find;
 use crate::support::output::{format_bytes, notice, plural, print_as, print_line, printable};
 use crate::support::paths::resolve;
@@ -163,6 +164,16 @@ pub fn receive(args: Receive, cluster: &Option<String>, json: bool) -> Result<()
                 .with_context(|| format!("{}: it has no transfer that can be resumed", printable(&path)))?;
             print_as(json, &json!({"position": point.to_string()}), point);
             return Ok(());
+        }
+
+        // The masters would refuse only after the directory has been made.
+        if client.directory() != b"/" {
+            let why = format!(
+                "{}: a client that is limited to a directory cannot receive snapshots; use a credential file that was \
+                 made without --path",
+                printable(&path)
+            );
+            return Err(refusal(client::Code::NoRight, why));
         }
         receive_all(&client, &path, args.discard_changes, json).await
     })

@@ -108,6 +108,8 @@ fn a_refused_mirror_leaves_nothing_and_one_of_several_is_ended_by_name() {
     let left = ["ls /a", "mirror status", "--json snapshot list"].map(|line| run(&c, line));
     assert_eq!(left, ["f\n", "no mirrors\n", ""]);
     run(&c, "mirror /a /b");
+    refused(&c, "mirror /b /new", "the copy of a mirror");
+    refused(&c, "stat /new", "no such file");
     run(&c, "mirror /a /c");
     refused(&c, "mirror end /a", "several mirrors");
     run(&c, &format!("mirror end {}:/a --peer /b", c.cluster.dir().display()));

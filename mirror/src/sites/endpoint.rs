@@ -75,6 +75,10 @@ impl Endpoint {
         Endpoint { client, directory: None, tell }
     }
 
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
     pub fn cluster(&self) -> ClusterId {
         self.client.cluster_id()
     }

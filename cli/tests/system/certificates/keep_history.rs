@@ -43,6 +43,12 @@ fn a_client_that_keeps_history_works_and_destroys_neither_snapshots_nor_trash() 
     both.args(["admin", "client", "add", "both", "--keep-history", "--admin"]);
     assert_eq!(both.output().unwrap().status.code(), Some(2));
 
+    let mut send = Command::new(cairn());
+    send.current_dir(home.path()).args(args("build.toml", "send /data monday"));
+    assert!(send.output().unwrap().status.success());
+    let (is_done, said) = run(home.path(), &args("build.toml", "receive /data/received"));
+    assert!(!is_done && said.contains("cannot receive snapshots"), "{said}");
+
     // It works like other clients, also where they would share data between files.
     let mount = m.again_as(&home.path().join("laptop.toml"), "laptop", &[]);
     let at = |path: &str| mount.point.join(path);
@@ -85,6 +91,8 @@ fn a_client_that_keeps_history_works_and_destroys_neither_snapshots_nor_trash() 
         let said = ok(home.path(), &["--cluster", "laptop.toml", "cat", &format!("/data/{path}")]);
         assert!(said.ends_with(text), "{path}: {said}");
     }
+    let events = admin("admin events");
+    assert!(!events.contains("build was refused"), "its `send` has asked for a hold: {events}");
     done("ordinary.toml", "snapshot delete /data monday");
     done("ordinary.toml", "admin empty-trash");
 }
