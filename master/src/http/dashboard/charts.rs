@@ -164,7 +164,14 @@ pub fn history_section(found: &ClusterReport, query: Query) -> Markup {
         section {
             div.heading { h2 { "History" } (period.switch()) }
             (Timeline::new(period, found.now_ns, found.episodes().iter()).plots(charts))
-            p.note { "Rates are means of a minute over all stores. A write counts at each replica." }
+            p.note {
+                "Rates are means of a minute over all stores. A write counts at each replica. "
+                "What a client reads directly from a disk of its own host counts only for that client, not here."
+            }
+            p.note {
+                "Chunks also count as under-replicated while a store of theirs is down. After an outage of the masters, "
+                "all stores can be down for a moment, until they have registered again."
+            }
         }
     }
 }

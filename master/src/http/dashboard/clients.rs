@@ -26,6 +26,9 @@ struct ClientDay<'a> {
     /// The client's busiest minute.
     peak: &'a BusyClient,
     peak_age: u32,
+    /// The highest rates per second, which need not be those of the busiest minute.
+    most_requests: f64,
+    most_megabytes: f64,
     total: IoCounts,
 }
 
@@ -54,9 +57,17 @@ fn ranked(trends: &[(u32, MinuteTrend)]) -> Vec<ClientDay<'_>> {
     let mut days = BTreeMap::<(&str, &str), ClientDay>::new();
     for (age, trend) in trends {
         for client in &trend.clients {
-            let first = ClientDay { peak: client, peak_age: *age, total: IoCounts::default() };
+            let first = ClientDay {
+                peak: client,
+                peak_age: *age,
+                most_requests: 0.0,
+                most_megabytes: 0.0,
+                total: IoCounts::default(),
+            };
             let day = days.entry(key_of(client)).or_insert(first);
             day.total = day.total.plus(client.counts);
+            day.most_requests = day.most_requests.max(requests_per_second(client.counts));
+            day.most_megabytes = day.most_megabytes.max(megabytes_per_second(client.counts));
             if client.counts.load_score() > day.peak.counts.load_score() {
                 day.peak = client;
                 day.peak_age = *age;
@@ -80,24 +91,30 @@ fn noise_factor(days: &[ClientDay]) -> Option<u64> {
 }
 
 /// When the busiest minute began. A record describes the minute before its own.
-fn peak_time(day: &ClientDay, now_ns: i64) -> Markup {
-    local_time((now_ns / MINUTE_NS - i64::from(day.peak_age) - 1) * MINUTE_NS)
+fn peak_began_ns(day: &ClientDay, now_ns: i64) -> i64 {
+    (now_ns / MINUTE_NS - i64::from(day.peak_age) - 1) * MINUTE_NS
 }
 
-pub fn noisy_client_card(found: &ClusterReport) -> Option<Markup> {
+/// The card, and the time by which it is sorted: the middle of the client's busiest minute.
+pub fn noisy_client_card(found: &ClusterReport) -> Option<(i64, Markup)> {
     let days = ranked(&found.trends);
     let factor = noise_factor(&days)?;
     let peak = days[0].peak;
-    Some(html! {
+    let began_ns = peak_began_ns(&days[0], found.now_ns);
+    let card = html! {
         article.reduced {
             h3 { a href="/clients" { "Noisy client" } }
             p.item {
-                b { bdi { (name_of(peak)) } } " reached " (number(requests_per_second(peak.counts))) " requests/s and "
-                (number(megabytes_per_second(peak.counts))) " MB/s, " (with_commas(factor)) " times the load of any other client"
+                b { bdi { (name_of(peak)) } } " reached " (number(days[0].most_requests)) " requests/s and "
+                (number(days[0].most_megabytes)) " MB/s, " (with_commas(factor)) " times the load of any other client"
             }
-            p.note.item { (peak_time(&days[0], found.now_ns)) " · " bdi { (peak.program) } " from " (peak.addr) }
+            p.note.item {
+                "in the minute from " (local_time(began_ns)) " · connected from " (peak.addr)
+                @if !peak.program.is_empty() { " with the program " code { bdi { (peak.program) } } }
+            }
         }
-    })
+    };
+    Some((began_ns + MINUTE_NS / 2, card))
 }
 
 fn connected_clients(found: &ClusterReport) -> &[ClientLoad] {
@@ -133,7 +150,11 @@ pub fn clients_page(found: &ClusterReport, query: Query) -> Markup {
     let charts = vec![("Requests/s", lines(requests_per_second)), ("MB/s", lines(megabytes_per_second))];
 
     html! {
-        section { div.heading { h2 { "Load by client" } (period.switch()) } (timeline.plots(charts)) }
+        section {
+            div.heading { h2 { "Load by client" } (period.switch()) }
+            (timeline.plots(charts))
+            p.note { "This includes direct reads from disks of a client's own host, which the throughput of the stores lacks." }
+        }
         section {
             h2 { "Busiest clients of the last 24 hours" }
             (days_table(&days, CLIENT_ROWS_MAX, found.now_ns))
@@ -154,8 +175,8 @@ fn days_table(days: &[ClientDay], rows_max: usize, now_ns: i64) -> Markup {
     const FIGURES: [&str; 5] = ["Peak requests/s", "Peak MB/s", "Requests", "Read", "Written"];
     let figures = |day: &ClientDay| {
         [
-            number(requests_per_second(day.peak.counts)),
-            number(megabytes_per_second(day.peak.counts)),
+            number(day.most_requests),
+            number(day.most_megabytes),
             with_commas(requests(day.total)),
             bytes(day.total.read_bytes),
             bytes(day.total.written_bytes),
@@ -171,7 +192,7 @@ fn days_table(days: &[ClientDay], rows_max: usize, now_ns: i64) -> Markup {
                         td.store.item { (name_of(day.peak)) }
                         td.item data-label="From" { (day.peak.addr) }
                         td.item data-label="Program" { @if day.peak.program.is_empty() { "–" } @else { (day.peak.program) } }
-                        td.item data-label="Busiest minute" { (peak_time(day, now_ns)) }
+                        td.item data-label="Busiest minute" { (local_time(peak_began_ns(day, now_ns))) }
                         @for (title, figure) in FIGURES.iter().zip(figures(day)) { td.number data-label=(title) { (figure) } }
                     }
                 }
@@ -223,5 +244,13 @@ mod tests {
         trends.extend([minute(601, "batch", 5), minute(600, "batch", 20_000)]);
         let days = ranked(&trends);
         assert_eq!((name_of(days[0].peak), days[0].peak_age, noise_factor(&days)), ("batch", 600, Some(10)));
+    }
+
+    #[test]
+    fn each_rate_has_its_own_peak() {
+        let mut trends = [minute(2, "admin", 180), minute(1, "admin", 216)];
+        trends[0].1.clients[0].counts.written_bytes = 120_000_000;
+        let shown = days_table(&ranked(&trends), 1, 0).into_string();
+        assert!(shown.contains(">3.6<") && shown.contains(">2.0<"), "{shown}");
     }
 }

@@ -4,8 +4,7 @@ use common::frozen_text::FrozenText;
 use common::problem::ProblemCode;
 use common::wire::health::Severity;
 use common::wire::health::events::{Event, EventKind, EventNote};
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub const MINUTE_NS: i64 = 60_000_000_000;
 
@@ -87,11 +86,21 @@ pub struct Incident<'a> {
     pub count: u64,
 }
 
-/// The incidents since a time, the most serious first. A problem that recurs cannot displace the others.
+/// The incidents since a time. A problem that recurs cannot displace the others. A quota that was full does
+/// not also count as nearly full.
 pub fn incidents(episodes: &[Episode], since_ns: i64) -> Vec<Incident<'_>> {
+    let recent =
+        || episodes.iter().filter(move |episode| episode.severity().is_some() && episode.reaches(since_ns));
+    let full = recent().filter(|episode| episode.note.problem_code() == Some(ProblemCode::QuotaFull));
+    let full: BTreeSet<&str> = full.map(|episode| episode.note.object.as_str()).collect();
+
     let mut by_code = BTreeMap::<&str, Incident>::new();
-    for episode in episodes.iter().filter(|episode| episode.severity().is_some() && episode.reaches(since_ns))
-    {
+    for episode in recent() {
+        if episode.note.problem_code() == Some(ProblemCode::QuotaLow)
+            && full.contains(episode.note.object.as_str())
+        {
+            continue;
+        }
         let incident = by_code.entry(&episode.note.code).or_insert(Incident { worst: episode, count: 0 });
         incident.count += 1;
         if episode.severity() >= incident.worst.severity() {
@@ -99,11 +108,7 @@ pub fn incidents(episodes: &[Episode], since_ns: i64) -> Vec<Incident<'_>> {
         }
     }
 
-    let mut all: Vec<Incident> = by_code.into_values().collect();
-    common::cold::sort_by_key(&mut all, |incident| {
-        Reverse((incident.worst.severity(), incident.worst.began_ns))
-    });
-    all
+    by_code.into_values().collect()
 }
 
 #[cfg(test)]
@@ -141,5 +146,13 @@ mod tests {
         let found = incidents(&episodes, 0);
         let counts: Vec<_> = found.iter().map(|one| (one.worst.note.code.as_str(), one.count)).collect();
         assert_eq!(counts, [("NO_MAJORITY", 1), ("STORE_DOWN", 300)]);
+    }
+
+    #[test]
+    fn a_full_quota_hides_only_its_own_warning() {
+        let mut events = [event(1, WARNING, "QUOTA_LOW"), event(2, WARNING, "QUOTA_FULL")];
+        assert_eq!(incidents(&episodes_of(&events), 0).len(), 1);
+        events[0].note.object = "f9".into();
+        assert_eq!(incidents(&episodes_of(&events), 0).len(), 2);
     }
 }

@@ -27,18 +27,19 @@ const KINDS: [(&str, &str); 6] = [
 const HOURS: [(&str, &str); 4] =
     [("", "Any time"), ("1", "Last hour"), ("24", "Last 24 hours"), ("168", "Last 7 days")];
 
-/// What went wrong in the last day, whether or not it is over.
+/// What went wrong in the last day, whether or not it is over, the earliest first.
 pub fn last_day_section(found: &ClusterReport) -> Markup {
     let all = incidents(found.episodes(), found.now_ns - i64::from(MINUTES_PER_DAY) * MINUTE_NS);
-    let noisy = noisy_client_card(found);
+    let mut cards: Vec<(i64, Markup)> =
+        all.iter().map(|incident| (incident.worst.began_ns, incident_card(found, incident))).collect();
+    cards.extend(noisy_client_card(found));
+    common::cold::sort_by_key(&mut cards, |(at_ns, _)| *at_ns);
+
     html! {
         section.incidents {
             div.heading { h2 { "Incidents of the last 24 hours" } a href="/events" { "All events" } }
-            @if all.is_empty() && noisy.is_none() { p { "None is recorded." } }
-            div.cards {
-                @for incident in &all { (incident_card(found, incident)) }
-                @if let Some(card) = &noisy { (card) }
-            }
+            @if cards.is_empty() { p { "None is recorded." } }
+            div.cards { @for (_, card) in &cards { (card) } }
         }
     }
 }
@@ -51,6 +52,7 @@ fn incident_card(found: &ClusterReport, incident: &Incident) -> Markup {
             h3 { a href=(link) { (title_of(&worst.note.code)) } }
             p.item { (worst.note.text) }
             p.note {
+                @if worst.outcome == Outcome::Moment { "ended at " }
                 (local_time(worst.began_ns))
                 @if let Some(length) = length_of(worst, found.now_ns) { " · " (length) }
                 @if let Some(server) = found.server_of(worst) { " · " (server_link(server)) }

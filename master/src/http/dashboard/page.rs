@@ -9,7 +9,7 @@ use crate::http::html::with_code_spans;
 use common::load::Load;
 use common::wire::client_master::RepairItem;
 use common::wire::erasure::ErasureReport;
-use common::wire::health::Problem;
+use common::wire::health::{Problem, Severity};
 use common::wire::space::Accounts;
 use maud::{Markup, html};
 
@@ -111,12 +111,22 @@ fn leaderless_page(unknown: &NoReport) -> Markup {
 fn safety_section(found: &ClusterReport) -> Markup {
     let chunks = &found.health.chunks;
     let (level, answer) = safety(chunks);
+    let critical = found.health.problems.iter().filter(|problem| problem.severity == Severity::Critical);
+    let titles: Vec<String> = critical.map(|problem| title_of(&problem.code)).collect();
+    let has_caveat = level != Safety::AtRisk && !titles.is_empty();
+    let shown_level = if has_caveat { Safety::Reduced } else { level };
 
     html! {
-        section class={ "data " (level.class()) } {
+        section class={ "data " (shown_level.class()) } {
             div {
                 h2 { "Is my data safe?" }
                 p.answer { (answer) }
+                @if has_caveat {
+                    p {
+                        "But " (counted(titles.len() as u64, "critical problem needs", "critical problems need"))
+                        " your attention: " b { (titles.join(", ")) } "."
+                    }
+                }
                 @if level == Safety::Reduced && found.health.problems.is_empty() && !found.lacks_servers() {
                     p { "Cairn makes new replicas by itself. There is nothing to do for now." }
                 }
@@ -307,8 +317,8 @@ mod tests {
     use super::*;
     use common::wire::StoreInfo;
     use common::wire::figures::trends::{BusyClient, MinuteTrend};
+    use common::wire::health::HealthReport;
     use common::wire::health::events::{Event, EventKind, EventNote};
-    use common::wire::health::{HealthReport, Severity};
     use common::{ServerId, StoreId};
 
     const EVIL: &str = "<script>alert(1)</script>";
@@ -417,5 +427,17 @@ mod tests {
         let problem = found().health.problems.remove(0);
         let page = render(&view(Err(NoReport { why: String::new(), problem: Some(problem) })));
         assert!(page.contains("ONE_REPLICA") && page.contains("Start cs2."), "{page}");
+    }
+
+    #[test]
+    fn the_answer_is_not_green_above_a_critical_problem() {
+        let mut found = found();
+        found.health.chunks = vec![(3, 3, 6)];
+        found.health.problems[0].code = "CORRUPTION".into();
+        let shown = safety_section(&found).into_string();
+        assert!(shown.contains("data reduced") && shown.contains("Disk damages data"), "{shown}");
+
+        found.health.problems[0].severity = Severity::Warning;
+        assert!(safety_section(&found).into_string().contains("data safe"));
     }
 }

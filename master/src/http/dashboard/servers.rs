@@ -90,7 +90,7 @@ pub fn server_link(server: ServerId) -> Markup {
 fn space_of(stores: &[&StoreInfo]) -> Markup {
     let used = stores.iter().map(|store| store.used).fold(0, u64::saturating_add);
     let capacity = stores.iter().map(|store| store.capacity).fold(0, u64::saturating_add);
-    html! { (usage_bar(used, capacity)) " " span.note { "of " (bytes(capacity)) } }
+    html! { (usage_bar(used, capacity)) " " span.note.fill { "of " (bytes(capacity)) } }
 }
 
 fn load_cells(load: Option<Load>) -> Markup {

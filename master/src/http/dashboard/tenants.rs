@@ -107,3 +107,41 @@ fn mirror_cells(status: &MirrorStatus) -> Markup {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::FileId;
+    use common::wire::client_master::snapshots::{Mirror, MirrorRole, SiteId};
+
+    fn status(path: &str, role: MirrorRole, latest: Option<u64>, age_ms: u64) -> MirrorStatus {
+        let mirror = Mirror {
+            role,
+            peer: SiteId::UNREACHED,
+            peer_name: "<i>far".into(),
+            period_ms: 60_000,
+            latest,
+            goal: None,
+            since_ns: 0,
+        };
+        let latest = latest.map(|_| b"evening".to_vec());
+        MirrorStatus { directory: FileId(2), path: path.into(), mirror, latest, age_ms, is_unfinished: false }
+    }
+
+    #[test]
+    fn mirrors_are_listed_with_role_and_age_and_can_be_filtered() {
+        let mirrors = vec![
+            status("/home", MirrorRole::Source, Some(1), 600_000),
+            status("/mail", MirrorRole::Copy, None, 1000),
+        ];
+        let view = TenantsView { quotas: Ok(vec![]), snapshots: Ok(vec![]), mirrors: Ok(mirrors) };
+        let all = tenants_page(&view, Query("")).into_string();
+        for expected in ["/home", ">source<", "&lt;i&gt;far", ">10 min, <b>late</b>", ">copy<", ">none yet<"]
+        {
+            assert!(all.contains(expected), "{expected} is not in {all}");
+        }
+
+        let filtered = tenants_page(&view, Query("q=mail")).into_string();
+        assert!(filtered.contains("/mail") && !filtered.contains("/home"), "{filtered}");
+    }
+}
