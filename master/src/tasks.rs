@@ -139,7 +139,7 @@ async fn remove_expired_clients(master: &Arc<Master>, term: u64) {
 /// Adds secrets for capabilities as long as they are needed.
 async fn add_secrets(leader: &Leader, term: u64) {
     loop {
-        // `stamp_ns` locks the state, so call it first: a nested read lock could deadlock behind a waiting
+        // `log_time_ns` locks the state, so call it first: a nested read lock could deadlock behind a waiting
         // writer.
         let now = leader.log_time_ns();
         if !leader.state().access().needs_secret(now) {

@@ -7,6 +7,7 @@ use crate::leader::Leader;
 use crate::server::Master;
 use crate::server::callers::PeerConn;
 use common::wire::access::{AccessReply, AccessRequest};
+use common::wire::client_master::snapshots::SnapshotChange;
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Mutation};
 use common::wire::health::events::{EventNote, EventQuery};
 use common::{Code, PeerIdentity, Principal, Refusal};
@@ -78,6 +79,19 @@ pub(super) struct Auditor {
     authorizer: Arc<Authorizer>,
     /// Rate limit for the audit events about refused callers.
     refusals: RecentRefusals,
+}
+
+/// Whether Cairn's tools try this request, and do without it if they lack the right. A copy reads and writes
+/// what it cannot clone, and `cairn send` goes on without its temporary hold.
+fn is_optional_step(request: &MasterRequest) -> bool {
+    let MasterRequest::Mutate { mutation, .. } = request else { return false };
+    match mutation {
+        Mutation::BeginClone { .. } => true,
+        Mutation::ManageSnapshots { change, .. } => {
+            matches!(**change, SnapshotChange::Hold { ms: Some(_), .. })
+        }
+        _ => false,
+    }
 }
 
 impl Auditor {
@@ -165,17 +179,14 @@ impl Auditor {
 
     /// Records a refusal if the caller lacks a right. Routine probes are left out: commands show more to
     /// administrators than to others, and a host that joins looks for the leader before it has a certificate.
-    /// A copy begins with a clone, which no limited client may make, and then reads and writes the data.
     pub(super) fn on_refusal(&self, caller: &PeerConn, request: Option<&MasterRequest>, why: &Refusal) {
-        let is_clone =
-            matches!(request, Some(MasterRequest::Mutate { mutation: Mutation::BeginClone { .. }, .. }));
         let is_tried = |request| {
             let described = describe(request);
             !described.is_event && matches!(described.needed_right, Need::Certificate | Need::Admin)
         };
         if matches!(why.code, Code::NoRight | Code::CredentialRemoved)
             && !request.is_some_and(is_tried)
-            && !(why.code == Code::NoRight && is_clone)
+            && !(why.code == Code::NoRight && request.is_some_and(is_optional_step))
             && self.refusals.admit(&caller.peer.identity, Instant::now())
         {
             let deed = request.and_then(|request| AuditedAction::of(&self.leader.state(), request));
