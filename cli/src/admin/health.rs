@@ -19,7 +19,7 @@ fn format_problem(problem: &Problem) -> String {
     let Problem { code, severity, items, count, ms, remedy } = problem;
     let named: Vec<String> = items.iter().map(|item| printable(item.as_bytes())).collect();
     let items = match (count.saturating_sub(named.len() as u64), named.is_empty()) {
-        (_, true) => count.to_string(),
+        (_, true) => format!("{count} affected"),
         (0, false) => named.join(", "),
         (_, false) => format!("{count}, such as {}", named.join(", ")),
     };
@@ -147,7 +147,7 @@ mod tests {
         problem.count = 30;
         assert!(format_problem(&problem).contains("3 min: 30, such as /a\\nb, /c. "));
         problem.items.clear();
-        assert!(format_problem(&problem).contains("3 min: 30. Start"));
+        assert!(format_problem(&problem).contains("3 min: 30 affected. Start"));
     }
 
     #[test]

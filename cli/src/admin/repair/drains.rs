@@ -192,7 +192,7 @@ pub async fn drain(
                 );
             }
             if !json {
-                println!("no server is being drained");
+                println!("no server or disk is being drained");
             }
         }
         if !wait || meant.iter().all(|drain| drain.is_done()) {

@@ -97,6 +97,9 @@ impl Render for Chart {
         let class = |n: usize| format!("line{}", n % COLOURS);
         let x = |share: f64| format!("{:.1}", share * WIDTH);
 
+        // Areas are drawn first, so that they cover no line.
+        let mut marks: Vec<&Mark> = self.marks.iter().collect();
+        common::cold::sort_by_key(&mut marks, |mark| mark.to <= mark.from);
         let mut kinds: Vec<&str> = self.marks.iter().map(|mark| mark.kind).collect();
         common::cold::sort(&mut kinds);
         kinds.dedup();
@@ -118,7 +121,7 @@ impl Render for Chart {
                         @for y in (0..=steps).map(|n| format!("{:.1}", HEIGHT * f64::from(n) / f64::from(steps))) {
                             line.grid x1="0" x2=(WIDTH) y1=(y) y2=(y) {}
                         }
-                        @for Mark { from, to, kind, tooltip: text } in &self.marks {
+                        @for Mark { from, to, kind, tooltip: text } in marks {
                             @if to > from {
                                 rect class={ "mark " (kind) } x=(x(*from)) width=(x(to - from)) height=(HEIGHT) { title { (text) } }
                             } @else {
