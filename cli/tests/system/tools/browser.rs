@@ -158,10 +158,12 @@ impl Browser {
         found["result"]["value"].clone()
     }
 
-    /// Waits until an expression is true. While a page is replaced by another one, an expression can fail.
+    /// Waits until an expression is true on a loaded page: after a click, the text arrives before the style
+    /// sheet. While a page is replaced by another one, an expression can fail.
     pub fn wait_for(&mut self, expression: &str) {
         let end = Instant::now() + LIMIT;
-        let asked = json!({"expression": expression, "returnByValue": true});
+        let when_loaded = format!("document.readyState === 'complete' && ({expression})");
+        let asked = json!({"expression": when_loaded, "returnByValue": true});
         while self.ask("Runtime.evaluate", asked.clone())["result"]["result"]["value"] != true {
             if Instant::now() > end {
                 let text = self.value("document.body.innerText");
