@@ -1,5 +1,6 @@
 """Delta Lake, DuckDB, Polars and pyarrow."""
 
+import json
 import multiprocessing
 from concurrent.futures import ProcessPoolExecutor
 
@@ -66,6 +67,11 @@ def append(uri, options, numbers):
     return done, errors
 
 
+def added_files(bucket, version):
+    actions = map(json.loads, bucket.get(f"table/_delta_log/{version:020}.json").splitlines())
+    return frozenset(action["add"]["path"] for action in actions if "add" in action)
+
+
 @pytest.mark.parametrize("kills", [0, 3])
 def test_four_writers_append_to_one_delta_table(cluster, bucket, kills):
     uri, options = f"s3://{bucket.name}/table", storage_options(cluster.url, cluster.key)
@@ -94,7 +100,10 @@ def test_four_writers_append_to_one_delta_table(cluster, bucket, kills):
     rows = dict(sql(cluster, f"SELECT batch, count(*) FROM read_parquet({files}) GROUP BY 1"))
     assert set(rows.values()) == {ROWS} and set(done) <= set(rows)
     # A writer whose gateway dies can be told of an error although its commit was made.
-    assert len(errors) <= WRITERS * kills and len(done) <= table.version() == len(rows) - 1
+    # Or it repeats the put, takes its own commit for a rival's, and commits the same file again.
+    commits = [added_files(bucket, version) for version in range(table.version() + 1)]
+    repeated = len(commits) - len(set(commits))
+    assert len(errors) + repeated <= WRITERS * kills and len(done) < len(set(commits)) == len(rows)
     assert polars.read_parquet(files, storage_options=options, credential_provider=None).height == ROWS * len(
         rows
     )
