@@ -75,7 +75,7 @@ impl Suspect {
     }
 }
 
-/// Who reports whom. A store with a corrupt copy reports itself.
+/// The store that reports a fault, and the store that has it. For a corrupt copy, these are the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ReportKey {
     reporter: StoreId,
