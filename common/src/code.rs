@@ -1,7 +1,7 @@
 //! Refusals: the numbered reasons for which a server does not do what was requested. The numbers are part of
 //! the protocol and are never reused.
 
-use crate::frozen_text::FrozenText;
+use crate::frozen_text::{FrozenText, Subcode};
 use bincode::{Decode, Encode};
 use std::fmt;
 
@@ -174,7 +174,7 @@ impl Refusal {
             self.code,
             Code::WrongCluster | Code::UnknownVersion | Code::NoRight | Code::Unavailable
         );
-        is_sentence && has_several || *self == Refusal::of_separate_quotas()
+        is_sentence && has_several || self.subcode() == Some(Subcode::SeparateQuotas)
     }
 }
 

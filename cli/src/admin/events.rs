@@ -4,7 +4,7 @@ use crate::support::failures::with_remedy;
 use crate::support::output::{eprint_line, format_age, local_time, print_json, with_split_times};
 use client::Client;
 use common::Feature;
-use common::frozen_text::FrozenText;
+use common::frozen_text::ProblemEnd;
 use common::wire::health::events::{Event, EventKind, EventQuery};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -70,7 +70,7 @@ fn format_events(events: &[Event]) -> Vec<String> {
     let mut open = BTreeMap::<_, Vec<(usize, i64)>>::new();
     for Event { wall_ns, note, .. } in events {
         let key = (&note.code, &note.object);
-        let is_unseen = note.kind == EventKind::ProblemEnded && FrozenText::UnseenProblem.marks(&note.text);
+        let is_unseen = note.problem_end() == Some(ProblemEnd::Unseen);
         let kind = if is_unseen { "unknown" } else { note.kind.text() };
         if let EventKind::ProblemBegan(_) = note.kind {
             open.entry(key).or_default().push((lines.len(), *wall_ns));

@@ -2,7 +2,8 @@
 
 use crate::kernel::process::check_not_killed;
 use client::Error;
-use common::{Code, Refusal};
+use common::Code;
+use common::frozen_text::Subcode;
 
 pub type Outcome<T> = Result<T, Errno>;
 
@@ -23,12 +24,6 @@ impl From<Errno> for fuser::Errno {
     fn from(errno: Errno) -> fuser::Errno {
         fuser::Errno::from_i32(errno.0)
     }
-}
-
-/// Whether a link or rename was refused because the file would have names under two quotas. Only the
-/// refusal's text marks this case, since earlier clients could not decode a new code.
-fn crosses_quotas(refusal: &Refusal) -> bool {
-    *refusal == Refusal::of_separate_quotas()
 }
 
 impl Errno {
@@ -58,7 +53,7 @@ impl From<Error> for Errno {
             Code::NotEmpty => Errno::ENOTEMPTY,
             Code::BadName | Code::BadArgument => Errno::EINVAL,
             // `EXDEV` makes programs such as `mv` fall back to a copy.
-            Code::QuotaExceeded if crosses_quotas(refusal) => Errno::EXDEV,
+            Code::QuotaExceeded if refusal.subcode() == Some(Subcode::SeparateQuotas) => Errno::EXDEV,
             Code::QuotaExceeded => Errno::EDQUOT,
             Code::NotYours => Errno::EPERM,
             Code::NoRight => Errno::EACCES,

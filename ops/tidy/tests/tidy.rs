@@ -519,8 +519,7 @@ fn searches_in_messages(code: &str) -> Vec<String> {
 #[test]
 fn no_decision_reads_the_text_of_a_message() {
     // Each of these files both prints and recognizes the words that another process has to find.
-    const OWNERS: [&str; 3] =
-        ["common/src/frozen_text.rs", "cli/src/servers/up/start_notice.rs", "mirror/src/decisions/start.rs"];
+    const OWNERS: [&str; 2] = ["common/src/frozen_text.rs", "mirror/src/decisions/start.rs"];
     let refused = [
         "refusal.about.contains(text)",
         "note.text\n    .starts_with(UNSEEN)",

@@ -1,7 +1,7 @@
 //! Registers a store with the masters: decides after each of their answers whether the store has its lease,
 //! tries again or gives up.
 
-use common::frozen_text::FrozenText;
+use common::frozen_text::Subcode;
 use common::limits::SESSION_MS;
 use common::wire::chunk_master::StoreReply;
 use common::{ChunkHandle, Code, Refusal, SessionId, Span, StoreId, Time};
@@ -76,7 +76,7 @@ impl Registration {
             Ok(_) | Err(None) => return NextStep::Retry(RetryReason::NoAnswer, Span(0)),
         };
 
-        if !self.has_certificate && demands_certificate(&refusal) {
+        if !self.has_certificate && refusal.subcode() == Some(Subcode::NoCertificate) {
             return NextStep::Retry(RetryReason::NoCertificate, REFUSED_PAUSE);
         }
         if !is_by_leader {
@@ -103,14 +103,6 @@ impl Registration {
         }
         NextStep::Retry(RetryReason::StoreInUse { refusal, is_new }, STORE_IN_USE_PAUSE)
     }
-}
-
-/// Whether the masters refuse a caller for lack of a certificate. Earlier builds have no code for that, so
-/// only the text distinguishes it from a version mismatch. The second text is for a server whose certificate
-/// is issued, and may be on its way.
-fn demands_certificate(refusal: &Refusal) -> bool {
-    FrozenText::NeedsCredential.marks(&refusal.about)
-        || FrozenText::NeedsIssuedCredential.marks(&refusal.about)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Joins the beginning and the end of each problem, and finds the incidents of a day among the events.
 
-use common::frozen_text::FrozenText;
+use common::frozen_text::ProblemEnd;
 use common::problem::ProblemCode;
 use common::wire::health::Severity;
 use common::wire::health::events::{Event, EventKind, EventNote};
@@ -68,7 +68,7 @@ pub fn episodes_of(events: &[Event]) -> Vec<Episode> {
                 episodes.push(new(Outcome::Ongoing));
             }
             (EventKind::ProblemEnded, Some(at)) => {
-                let is_unseen = FrozenText::UnseenProblem.marks(&note.text);
+                let is_unseen = note.problem_end() == Some(ProblemEnd::Unseen);
                 episodes[at].outcome =
                     if is_unseen { Outcome::Unknown(*wall_ns) } else { Outcome::Ended(*wall_ns) };
                 open.remove(&key);

@@ -3,7 +3,6 @@
 
 use super::episodes::{Episode, Outcome};
 use crate::http::html::text::{counted, with_commas};
-use common::frozen_text::FrozenText;
 use common::load::Load;
 use common::problem::{ProblemCode, Subject};
 use common::wire::StoreInfo;
@@ -280,10 +279,8 @@ impl ClusterReport {
 
     /// The state of a master in a word, and whether it needs attention.
     pub fn state_of_master(&self, id: u64, votes: bool) -> (&'static str, bool) {
-        let name = FrozenText::MasterAt(id);
         for (code, state) in [(ProblemCode::MasterDown, "down"), (ProblemCode::MasterBehind, "behind")] {
-            let problems = self.health.problems.iter().filter(|problem| problem.is(code));
-            if problems.flat_map(|problem| &problem.items).any(|item| name.marks(item)) {
+            if self.health.problems.iter().any(|problem| problem.is(code) && problem.affects_master(id)) {
                 return (state, true);
             }
         }
