@@ -222,11 +222,25 @@ pub fn safety(chunks: &[(u8, u8, u64)]) -> (Safety, String) {
 
 /// A kind of problem in words: `Store down` for `STORE_DOWN`.
 pub fn title_of(code: &str) -> String {
-    let words: String = match ProblemCode::from_name(code) {
-        Some(ProblemCode::NoMajority) => "outage of the masters".into(),
-        Some(ProblemCode::Corruption) => "disk damages data".into(),
-        Some(ProblemCode::QuotaLow) => "quota nearly full".into(),
-        _ => code.replace('_', " ").to_lowercase(),
+    let words = match ProblemCode::from_name(code) {
+        Some(ProblemCode::AddressLocal) => "loopback addresses",
+        Some(ProblemCode::Corruption) => "disk damages data",
+        Some(ProblemCode::CorruptionStays) => "damaged copies remain",
+        Some(ProblemCode::MastersFew) => "no master to spare",
+        Some(ProblemCode::MasterFull) => "master's disk full",
+        Some(ProblemCode::NoMajority) => "outage of the masters",
+        Some(ProblemCode::OneReplica) => "only one replica left",
+        Some(ProblemCode::QuotaLow) => "quota nearly full",
+        Some(ProblemCode::RacksFew) => "too few racks",
+        Some(ProblemCode::RackFull) => "rack nearly full",
+        Some(ProblemCode::ReplicasFew) => "too few servers for all replicas",
+        Some(ProblemCode::ServersFew) => "too few servers up",
+        Some(ProblemCode::SnapshotsMany) => "near the limit of snapshots",
+        Some(ProblemCode::SpaceFull) => "no space left",
+        Some(ProblemCode::SpaceLow) => "little space left",
+        Some(ProblemCode::StoreNoDescriptors) => "out of file descriptors",
+        Some(ProblemCode::VersionsMixed) => "mixed versions",
+        _ => &code.replace('_', " ").to_lowercase(),
     };
     let mut letters = words.chars();
     letters.next().map_or(String::new(), |first| first.to_uppercase().chain(letters).collect())
