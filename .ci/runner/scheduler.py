@@ -1,9 +1,11 @@
 """The queue: starts checks in their order as slots become free, and goes on after failures."""
 
 import os
+import signal
 import subprocess
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
@@ -11,8 +13,6 @@ from pathlib import Path
 from table import SLOTS, Check
 
 BACKGROUND_MAX = 2
-# A background check can wait for the cores as long as the other checks run.
-BACKGROUND_MINUTES = 80
 # The status by which a check says that this machine cannot run it. Its last line has the reason.
 UNAVAILABLE_STATUS = 77
 TIMEOUT_STATUS = 124
@@ -92,7 +92,8 @@ class Queue:
                 self._start(check)
 
     def _start(self, check: Check) -> None:
-        minutes = BACKGROUND_MINUTES if check.is_background else check.minutes
+        # For `timeout`, 0 means no limit. `_background_limit` ends such a check.
+        minutes = 0 if check.is_background else check.minutes
         # `timeout` makes a process group, and passes signals on to all of it.
         command = ["timeout", "--kill-after=60", f"{minutes}m"]
         if check.is_background:
@@ -105,11 +106,25 @@ class Queue:
         self._running[process.pid] = Job(check, process, log, time.monotonic())
         self._waiting.remove(check)
 
+    @contextmanager
+    def _background_limit(self) -> Iterator[None]:
+        """Limits the oldest background check while no others hold slots. Beside those, it may only be waiting for a core."""
+        jobs = list(self._running.values())
+        if all(job.check.is_background for job in jobs):
+            # `timeout` takes SIGALRM for the end of its own limit.
+            signal.signal(signal.SIGALRM, lambda *_: os.kill(jobs[0].process.pid, signal.SIGALRM))
+            signal.setitimer(signal.ITIMER_REAL, jobs[0].check.minutes * 60)
+        try:
+            yield
+        finally:
+            signal.setitimer(signal.ITIMER_REAL, 0)
+
     def _wait_for_one(self) -> Result:
         pid = 0
-        # The first process of a container also gets the orphans.
-        while pid not in self._running:
-            pid, code, usage = os.wait3(0)
+        with self._background_limit():
+            # The first process of a container also gets the orphans.
+            while pid not in self._running:
+                pid, code, usage = os.wait3(0)
         job = self._running.pop(pid)
         status = job.process.returncode = os.waitstatus_to_exitcode(code)
         output = job.log.read_text(errors="replace")

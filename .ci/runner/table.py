@@ -16,7 +16,7 @@ class Check:
     group: str = ""
     needs: tuple[str, ...] = ()
     show: str = ""
-    minutes: int = 20
+    minutes: float = 20
     may_be_unavailable: bool = False
 
     @property

@@ -64,6 +64,16 @@ class Runner(unittest.TestCase):
         """
         self.assertIn("4 passed", self.ci("g", table=table))
 
+    def test_the_limit_of_a_background_check_begins_when_the_others_have_ended(self):
+        os.mkfifo(self.top / "pipe")
+        table = """
+            hung = { group = "g", slots = 0, minutes = 0.001, run = "cat pipe; sleep 60" }
+            slow = { group = "g", slots = 6, minutes = 5, run = "sleep 1; echo > pipe" }
+        """
+        said = self.ci("g", table=table, status=1)
+        self.assertIn("passed slow", said)
+        self.assertIn("FAILED hung: it took too long", said)
+
     def test_a_long_check_is_due_after_a_change_until_it_has_passed(self):
         self.assertIn("left out: long (pods): no file", self.ci())
 
