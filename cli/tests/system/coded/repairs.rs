@@ -64,18 +64,32 @@ fn with_damaged_strip(lines: &str, data: &[u8]) -> (TestCluster, ChunkConfig) {
     (c, config)
 }
 
-/// Waits until the masters have heard of the damage and have repaired it. Then the strip is needed for a
-/// read.
-fn check_repair(mut c: TestCluster, damaged: &ChunkConfig, data: &[u8]) {
+fn wait_until_intact(c: &TestCluster) {
+    until("a strip stays damaged", || {
+        let audit = c.cairn(&["admin", "audit"]);
+        String::from_utf8_lossy(&audit.stdout).contains(", 0 damaged, 0 could not be compared")
+    });
+}
+
+/// Waits until the masters have heard of the damage, and a rebuild has ended. One that fails raises the epoch,
+/// too.
+fn wait_for_rebuild(c: &TestCluster, damaged: &ChunkConfig) {
     within(HANG, || {
         let now = c.runtime.block_on(c.client.config(damaged.handle)).unwrap();
         let problems = c.runtime.block_on(c.client.health_report()).unwrap().problems;
         let repairs = c.runtime.block_on(c.client.repairs()).unwrap();
         let jobs = c.runtime.block_on(c.client.erasure(b"/")).unwrap().jobs;
         let is_known = problems.iter().any(|problem| problem.code == "CORRUPTION");
-        let is_repaired = now.epoch > damaged.epoch && repairs.1 + jobs == 0;
-        ensure(is_known && is_repaired, || format!("{now:?} {problems:?} {repairs:?}, {jobs} jobs"))
+        let has_ended = now.epoch > damaged.epoch && repairs.1 + jobs == 0;
+        ensure(is_known && has_ended, || format!("{now:?} {problems:?} {repairs:?}, {jobs} jobs"))
     });
+}
+
+/// Waits until the damage is repaired. Then the strip is needed for a read.
+fn check_repair(mut c: TestCluster, damaged: &ChunkConfig, data: &[u8]) {
+    // The audit comes second, since it would find the damage by itself.
+    wait_for_rebuild(&c, damaged);
+    wait_until_intact(&c);
     read_without(&mut c, [4, 5], data);
 }
 
@@ -125,10 +139,7 @@ fn three_strips_that_are_damaged_in_neighbouring_blocks_are_read_and_rebuilt() {
         c.runtime.block_on(c.client.config(config.handle)).unwrap().epoch.0 >= config.epoch.0 + 6
     });
     // A late report of damage can have one strip rebuilt twice, while another one still waits.
-    until("a strip stays damaged", || {
-        let audit = c.cairn(&["admin", "audit"]);
-        String::from_utf8_lossy(&audit.stdout).contains(", 0 damaged, 0 could not be compared")
-    });
+    wait_until_intact(&c);
     read_without(&mut c, [4, 5], &data);
 }
 
