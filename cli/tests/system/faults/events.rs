@@ -190,14 +190,17 @@ fn the_reports_of_a_drill_and_of_a_benchmark_fit_a_phone_and_load_nothing() {
         ),
         ("drill.html", ["Passed", "is killed", "every chunk has all its replicas", "was elected leader"]),
     ];
-    for (file, texts) in pages {
+    // A drill's axis goes on after its load until the last repair, so its line fills no fixed share of it.
+    let first_failure_x = "document.querySelector('svg .failure').getBBox().x";
+    for ((file, texts), passed_x) in pages.into_iter().zip(["500", first_failure_x]) {
         let url = format!("file://{}", c.scratch().join(file).display());
         browser.requested.clear();
         browser.open(&url);
         texts
             .iter()
             .for_each(|text| browser.wait_for(&format!("document.body.innerText.includes('{text}')")));
-        assert_eq!(browser.value("document.querySelector('polyline').getBBox().width > 500"), true, "{file}");
+        let line_end = "Math.max(...Array.from(document.querySelector('polyline').points, point => point.x))";
+        assert_eq!(browser.value(&format!("{line_end} > {passed_x}")), true, "{file}");
         browser.check_widths(file);
         assert_eq!(browser.requested, [url]);
     }
