@@ -308,6 +308,7 @@ impl<'a> Keeper<'a> {
 
         match code {
             link::FAILED => worker.on_error(text),
+            link::HANDED_OVER => worker.on_handed_over(),
             link::HAND_OVER_REFUSED => {
                 worker.on_hand_over_refused();
                 if self.restart.is_none() {
@@ -358,7 +359,7 @@ impl<'a> Keeper<'a> {
         if let Some(end) = self.serving.as_mut().and_then(WorkerProcess::poll_exit) {
             let worker = self.serving.take().expect("it has just ended");
             if self.on_worker_exit(worker, &end)? {
-                return if end.status.is_some_and(|status| status.success()) {
+                return if end.is_planned() {
                     Ok(Some(ExitReason::MountEnded))
                 } else {
                     Err(io::Error::other(end.reason))
@@ -423,12 +424,11 @@ impl<'a> Keeper<'a> {
         if let Err(error) = device.resend_requests() {
             return if device.has_ended() { Ok(true) } else { Err(error) };
         }
-        let is_planned = end.status.is_some_and(|status| status.success());
-        self.outage.get_or_insert_with(|| WorkerOutage::new(is_planned));
+        self.outage.get_or_insert_with(|| WorkerOutage::new(end.is_planned()));
         if end.failed_before_serving() {
             return self.on_failed_take_over(id, end).map(|()| false);
         }
-        if !is_planned {
+        if !end.is_planned() {
             tracing::error!(why = %end.reason, "the worker of this mount has ended; another one takes over");
         }
 

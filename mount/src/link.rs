@@ -29,6 +29,9 @@ pub const SERVE_ONLY_NEW: u8 = b'N';
 pub const SERVING: u8 = b'V';
 /// From the keeper: the worker shall save everything and end, and leave the mount to the next one.
 pub const HAND_OVER: u8 = b'H';
+/// From the worker: it has saved everything, and ends. Its exit status says the same, but does not come while
+/// one of its threads waits in the kernel for the next worker.
+pub const HANDED_OVER: u8 = b'D';
 /// From the worker: it refuses `HAND_OVER` for the reason in the text, and keeps serving.
 pub const HAND_OVER_REFUSED: u8 = b'G';
 /// From the worker: it is about to end, because of the error in the text.

@@ -223,6 +223,8 @@ impl Worker {
                 link::HAND_OVER => match hand_over::quiesce(&mount, &admission).await {
                     Ok(_closed) => {
                         mount.hand_over().await;
+                        // The keeper may have ended.
+                        let _ = self.link.send(link::HANDED_OVER, "", &[]);
                         self.exit(Ok(()));
                     }
                     Err(why) => self

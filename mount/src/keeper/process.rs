@@ -25,9 +25,15 @@ pub struct WorkerExit {
     pub reason: String,
     /// Whether the worker reported an error before it began to serve.
     failed_before_serving: bool,
+    has_handed_over: bool,
 }
 
 impl WorkerExit {
+    /// Whether the worker has ended in order, with everything saved.
+    pub fn is_planned(&self) -> bool {
+        self.status.map_or(self.has_handed_over, |status| status.success())
+    }
+
     pub fn failed_before_serving(&self) -> bool {
         self.failed_before_serving
     }
@@ -50,6 +56,7 @@ pub struct WorkerProcess {
     is_link_closed: bool,
     /// Whether the worker was asked to hand the mount over, and has not refused.
     is_handing_over: bool,
+    has_handed_over: bool,
     dead_since: Option<Instant>,
 }
 
@@ -82,6 +89,7 @@ impl WorkerProcess {
             has_served: false,
             is_link_closed: false,
             is_handing_over: false,
+            has_handed_over: false,
             dead_since: None,
         };
 
@@ -117,6 +125,10 @@ impl WorkerProcess {
         if !std::mem::replace(&mut self.is_handing_over, true) {
             self.send(link::HAND_OVER, &[]);
         }
+    }
+
+    pub fn on_handed_over(&mut self) {
+        self.has_handed_over = true;
     }
 
     pub fn on_hand_over_refused(&mut self) {
@@ -177,6 +189,7 @@ impl WorkerProcess {
             status,
             reason: self.error.clone().unwrap_or_else(how),
             failed_before_serving,
+            has_handed_over: self.has_handed_over,
         })
     }
 }
