@@ -20,7 +20,7 @@ use crate::kernel::attr::{KernelAttr, exact_nanos, kind_of};
 use crate::kernel::callers::Callers;
 use crate::kernel::connection::request_id;
 use crate::kernel::identity::MountIdentity;
-use crate::kernel::{EntryName, Errno, Interrupts};
+use crate::kernel::{CallingProcess, EntryName, Errno, Interrupts};
 use crate::locks::table::LockRequest;
 use crate::operations::Mount;
 use crate::operations::names::NewInode;
@@ -421,7 +421,11 @@ impl Filesystem for Dispatcher {
         reply: ReplyWrite,
     ) {
         let repeat = if flags.0 & libc::O_APPEND == 0 { ReplayPolicy::Safe } else { ReplayPolicy::Never };
-        let Some((call, reply)) = self.admit_as(req, Op::Write, repeat, reply) else { return };
+        let is_write_back = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        // Recent kernels name the thread that happened to start a write-back. But the page has the changes of
+        // all programs, and is never sent again, so the death of that thread must not end the write.
+        let caller = if is_write_back { CallingProcess::KERNEL } else { CallingProcess(req.pid()) };
+        let Some((call, reply)) = self.admit_as(req, Op::Write, repeat, caller, reply) else { return };
         let id = self.view.file_id(ino);
         let mut call = call.under_locks(Some(id), false);
 
@@ -433,7 +437,7 @@ impl Filesystem for Dispatcher {
             is_from_nfs: call.is_from_nfs(),
             // The kernel passes a lock owner only for writes that bypass the page cache.
             path: if lock_owner.is_some() { WritePath::Direct } else { WritePath::Buffered },
-            is_write_back: write_flags.contains(WriteFlags::FUSE_WRITE_CACHE),
+            is_write_back,
             keeps_set_ids: !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             caller: call.caller,
         };

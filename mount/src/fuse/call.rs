@@ -63,7 +63,7 @@ fn replay_policy(op: Op) -> ReplayPolicy {
 impl Dispatcher {
     /// Admits a request and starts its timer. Returns `None` if it was refused.
     pub(super) fn admit<R: Reply>(&self, req: &Request, op: Op, reply: R) -> Option<(FuseCall<'_>, R)> {
-        self.admit_as(req, op, replay_policy(op), reply)
+        self.admit_as(req, op, replay_policy(op), CallingProcess(req.pid()), reply)
     }
 
     pub(super) fn admit_as<R: Reply>(
@@ -71,6 +71,7 @@ impl Dispatcher {
         req: &Request,
         op: Op,
         repeat: ReplayPolicy,
+        caller: CallingProcess,
         reply: R,
     ) -> Option<(FuseCall<'_>, R)> {
         if Handle::try_current().is_err() {
@@ -91,7 +92,6 @@ impl Dispatcher {
             return None;
         };
 
-        let caller = CallingProcess(req.pid());
         let caller_kind = self.callers.kind_of(caller);
         if nfs::must_refuse(&self.settings, caller_kind, op) {
             reply.fail(Errno::EACCES);

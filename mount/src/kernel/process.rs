@@ -59,6 +59,9 @@ fn syscall_number(line: &str) -> Option<i64> {
 }
 
 impl CallingProcess {
+    /// The caller of a request that belongs to no program. No signal ends such a request.
+    pub const KERNEL: CallingProcess = CallingProcess(0);
+
     /// A file of the thread in `/proc`; none if the thread is in another PID namespace, or this process may
     /// not read the file.
     pub fn read_proc(self, file: &str) -> Option<String> {

@@ -1,7 +1,7 @@
 //! Tests of programs that are killed while they wait on a mount for servers that do not answer.
 
 use super::workers::{Paused, open, small_cluster};
-use crate::support::mounted_cluster::MountedCluster;
+use crate::support::mounted_cluster::{MountedCluster, end_mapping};
 use crate::support::needs::{Need, require};
 use crate::support::wait::until;
 use ops::cluster::signal;
@@ -151,4 +151,42 @@ os.ftruncate(file, 0)' "$0""#;
     let file = open(&m.at("f"));
     file.write_all_at(b"!", 4).and_then(|()| file.sync_all()).unwrap();
     assert_eq!(m.runtime.block_on(m.client.read("/f")).unwrap(), b"kept!");
+}
+
+#[test]
+fn a_mapped_page_is_written_back_although_the_program_that_syncs_it_is_killed() {
+    const SYNCS: &str = r#"exec python3 -uc '
+import os, sys
+file = os.open(sys.argv[1], os.O_WRONLY)
+input("?")
+os.fsync(file)' "$0""#;
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&[]);
+    let path = m.at("f");
+    fs::write(&path, "").unwrap();
+    // Under a lock, a write to a hole waits for the masters.
+    let file = open(&path);
+    file.set_len(7).and_then(|()| file.sync_all()).and_then(|()| file.lock()).unwrap();
+    let mut syncs = prepared(&path, SYNCS, ":");
+    // A program that starts later would close its copy of `file`, which writes the page back.
+    let mut witness = prepared(&m.at("d"), ":", "exec mkdir \"$0\"");
+    let mapping = m.map_file(&[path.as_os_str(), "0".as_ref()]);
+
+    let master = Paused::new(m.cluster.pid("m1"));
+    syncs.stdin.take().unwrap().write_all(b"\n").unwrap();
+    until("the page is not written back", || {
+        fs::read_to_string(format!("/proc/{}/wchan", syncs.id())).unwrap().contains("wait_")
+    });
+    syncs.kill().unwrap();
+    // The mount looks for the signals of all callers at once, so it sees the first kill before this one.
+    witness.stdin.take().unwrap().write_all(b"\n").unwrap();
+    waits(&witness);
+    assert!(ends(&mut witness, "KILL"));
+    drop(master);
+
+    syncs.wait().unwrap();
+    end_mapping(mapping);
+    assert_eq!(m.runtime.block_on(m.client.read("/f")).unwrap(), b"changed");
 }
