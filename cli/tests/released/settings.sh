@@ -1,5 +1,5 @@
 #!/bin/bash
-# Prints the settings that no mount shows: a schedule, a hold, a lifecycle rule, a quota and an event.
+# Prints the settings that no mount shows: a schedule, a hold, a lifecycle rule, a quota, an event, and the copy of a mirror.
 # usage: settings.sh CAIRN CLUSTER_DIRECTORY > FILE
 set -euo pipefail
 cairn=("$1" --cluster "$2")
@@ -19,3 +19,8 @@ printf '%s\t%s\t%s\n' "$(field ID)" "$(field Prefix)" "$(field Days)"
 
 "${cairn[@]}" admin quota /box | grep -o 'of 5000'
 "${cairn[@]}" admin events | grep -c 'quota of /box'
+
+if "${cairn[@]}" stat /copy > /dev/null 2>&1; then
+    refusal=$(! "${cairn[@]}" mkdir /copy/new 2>&1)
+    if [[ $refusal =~ read-only ]]; then echo "the copy is read-only"; else echo "$refusal"; fi
+fi

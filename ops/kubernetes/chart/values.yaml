@@ -3,7 +3,7 @@
 
 # The image that ops/kubernetes/Containerfile makes from the same checkout as this chart: a name, or both
 # image.repository and image.tag.
-image: localhost/cairn-csi:0.6.0
+image: localhost/cairn-csi:0.7.0
 imagePullPolicy: IfNotPresent
 # Such as [{name: registry}].
 imagePullSecrets: []

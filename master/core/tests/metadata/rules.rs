@@ -19,8 +19,8 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 /// The versions that clusters have run. Their files never change. They were recorded by the builds `7d5ff7c`
-/// (1, which includes 0, and 2), `fc406fe` (7), `cb57155` (9), `17fd450` (13) and `0bb8fcb` (14).
-const RELEASED: [u16; 6] = [1, 2, 7, 9, 13, 14];
+/// (1, which includes 0, and 2), `fc406fe` (7), `cb57155` (9), `17fd450` (13), `0bb8fcb` (14) and `2a87a39` (15).
+const RELEASED: [u16; 7] = [1, 2, 7, 9, 13, 14, 15];
 
 const RECORD: &str = "cargo test --test metadata record_the_latest_version -- --ignored";
 
