@@ -30,6 +30,7 @@ use master_core::{AccessCommand, Command, LogCommand, Metadata, Reply};
 use observations::Observations;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader, LinearizableReadError, RaftError};
+use openraft::raft::WriteOption;
 use openraft::{ReadPolicy, ServerState};
 use parking_lot::{Mutex, RwLockReadGuard};
 use std::collections::BTreeSet;
@@ -444,7 +445,7 @@ impl Leader {
         }
 
         let written = async {
-            let written = self.raft.client_write_many(entries).await;
+            let written = self.raft.client_write_many(entries, WriteOption::default()).await;
             let mut written = written.map_err(|_| UNAVAILABLE)?;
             for (answer, mark) in answers {
                 let done = match written.next().await {

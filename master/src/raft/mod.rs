@@ -1,5 +1,6 @@
 //! The only module that knows openraft: its types, configuration and start.
 
+mod append_reply;
 pub(crate) mod checksummed;
 pub mod compaction;
 pub mod deferred_followers;

@@ -1,5 +1,6 @@
 //! Raft between masters, over framed connections. Calls are pipelined, and each has a deadline.
 
+use super::append_reply::AppendReply;
 use super::deferred_followers::{DEFERRED_ENTRIES_MAX, DEFERRED_FOR, Followers};
 use super::image::{Image, Images, IncomingImage};
 use super::peers::Peers;
@@ -14,8 +15,7 @@ use futures::{FutureExt, Stream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
@@ -275,9 +275,11 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let sent = SinceBoot::now();
-        let response = self.call(RaftCall::Append, &rpc, option.soft_ttl().max(APPEND_TIMEOUT)).await?;
+        let reply: AppendReply =
+            self.call(RaftCall::Append, &rpc, option.soft_ttl().max(APPEND_TIMEOUT)).await?;
+        let response = reply.into_result(rpc.prev_log_id, rpc.last_log_id()).ok_or_else(undecodable)?;
         if accepts_leader(&response) {
             self.acknowledged.record(self.target, rpc.vote.leader_id.term, sent);
         }
@@ -288,7 +290,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> futures::future::BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+    ) -> futures::future::BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -311,7 +313,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                     let since_boot = SinceBoot::now();
                     let now = Instant::now();
                     let first = request.prev_log_id;
-                    let last = request.entries.last().map(|e| e.log_id).or(first);
+                    let last = request.last_log_id();
                     let payload = vec![to_bytes(&request).into()];
                     followers.on_sent(target, now);
                     // Check the connection only after the entries were chosen. On an error, openraft
@@ -341,12 +343,12 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                         followers.on_disconnected(target);
                         unreachable(&e)
                     })?;
-                    let response: AppendEntriesResponse<TypeConfig> =
-                        from_bytes(&frame.payload).ok_or_else(undecodable)?;
+                    let reply: AppendReply = from_bytes(&frame.payload).ok_or_else(undecodable)?;
+                    let response = reply.into_result(first, last).ok_or_else(undecodable)?;
                     if accepts_leader(&response) {
                         acknowledged.record(target, term, since_boot);
                     }
-                    Ok(response.into_stream_result(first, last))
+                    Ok(response)
                 }
             });
             Ok(answers.buffered(APPENDS_IN_FLIGHT_MAX).boxed())
@@ -396,8 +398,8 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
 }
 
 /// Whether the follower that sent this answer accepts this master as leader.
-fn accepts_leader(response: &AppendEntriesResponse<TypeConfig>) -> bool {
-    !matches!(response, AppendEntriesResponse::HigherVote(_))
+fn accepts_leader(response: &AppendResult<TypeConfig>) -> bool {
+    !matches!(response, Err(AppendError::HigherVote(_)))
 }
 
 /// Drops an append that carries only a commit position if another append follows soon, since the later append
@@ -472,7 +474,9 @@ pub fn handle(raft: &Raft, votes: bool, state: &mut InboundState, frame: Frame) 
         RaftCall::Append => {
             let request: AppendEntriesRequest<TypeConfig> = arguments(&frame)?;
             state.leader.get_or_insert_with(|| (raft.clone(), request.vote)).1 = request.vote;
-            answer(async move { raft.append_entries(request).await.or(Err(Code::Unavailable)) })
+            answer(async move {
+                raft.append_entries(request).await.map(AppendReply::from).or(Err(Code::Unavailable))
+            })
         }
         // A master that has just started does not vote yet, because it may have granted a lease before.
         RaftCall::Vote | RaftCall::PreVote if !votes => return Err(Code::Unavailable),
