@@ -8,6 +8,7 @@
 mod agreed_clock;
 mod cache_leases;
 mod conversions;
+mod copy_progress;
 mod delegation_leases;
 mod expiry_clock;
 pub(crate) mod failure_detector;
@@ -73,6 +74,7 @@ pub struct Leadership {
     /// When each client with lock delegations last contacted this leader.
     lock_holder_contacts: BTreeMap<ClientId, Time>,
     failed_jobs: strip_requests::FailedJobs,
+    copied_bytes: copy_progress::CopiedBytes,
     blocked_chunks: reports::BlockedChunks,
     primary_moves: PrimaryMoves,
     complaints: Complaints,
@@ -99,6 +101,7 @@ impl Leadership {
             expiry: ExpiryClock::default(),
             lock_holder_contacts: BTreeMap::new(),
             failed_jobs: strip_requests::FailedJobs::default(),
+            copied_bytes: copy_progress::CopiedBytes::default(),
             blocked_chunks: reports::BlockedChunks::default(),
             primary_moves: PrimaryMoves::default(),
             complaints: Complaints::default(),

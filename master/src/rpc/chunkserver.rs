@@ -210,6 +210,8 @@ impl StoreRequests {
                 if self.read(|state| Ok(state.storage().stores().session_of(store))).await? != Some(session) {
                     return Err(refused(Refusal::new(Code::NotInSession, store)));
                 }
+                self.leader
+                    .decide(|leadership, _, _| leadership.on_copied_bytes(store, figures.copied_bytes));
                 self.master.load_histories.add(store, figures, scrub_per_mille.0, Instant::now());
                 StoreReply::Done
             }

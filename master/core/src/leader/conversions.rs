@@ -1,11 +1,12 @@
 //! The schedule of conversions: finds the chunks that are not stored as their erasure policy says, begins
-//! their jobs, and ends jobs that take too long. Only the jobs are in the masters' log; a new leader restarts
+//! their jobs, and ends jobs without progress. Only the jobs are in the masters' log; a new leader restarts
 //! the search.
 //!
 //! The caller goes through these steps in each round: `on_store_observations`, `end_late_jobs`, `search`, and
 //! then `next` until there is nothing more to do.
 
 use super::StoreObservations;
+use super::copy_progress::AttemptProgress;
 use crate::planner::forms::StoreShortage;
 use crate::planner::{KnownStores, Planner, StoreView, Traffic};
 use crate::state::namespace::policies::erasure::saves_space;
@@ -40,7 +41,7 @@ pub struct ConversionLimits {
     pub search_every: Span,
     /// Least time between two jobs of a chunk, if the second one converts it.
     pub backoff_min: Span,
-    /// A job that takes longer is ended.
+    /// A job ends after this time without progress.
     pub job_timeout: Span,
 }
 
@@ -173,8 +174,9 @@ pub struct Conversions {
     /// How many chunks may still be considered in this round.
     round_chunks_left: usize,
     last_jobs: BTreeMap<ChunkHandle, LastJob>,
-    /// The jobs in progress, and when this leader first saw them.
-    job_starts: BTreeMap<(ChunkHandle, Epoch), Time>,
+    jobs: BTreeMap<(ChunkHandle, Epoch), AttemptProgress>,
+    /// What stores have received since the last round.
+    copied_bytes: BTreeMap<StoreId, u64>,
     /// Numbers and bytes of the waiting chunks: so far in this pass over all chunks, and in the last one.
     waiting_this_pass: BTreeMap<WaitReason, Backlog>,
     waiting_last_pass: Option<BTreeMap<WaitReason, Backlog>>,
@@ -185,6 +187,7 @@ impl Conversions {
     pub fn on_store_observations(&mut self, now: Time, state: &Metadata, observed: StoreObservations) {
         self.stores.strip_capable = observed.strip_capable;
         self.stores_without_trim = observed.stores_without_trim;
+        self.copied_bytes = observed.copied_bytes;
         self.round_chunks_left = ROUND_CHUNKS_MAX;
         self.traffic.observe(now, state);
         for handle in state.storage().jobs().keys() {
@@ -200,15 +203,20 @@ impl Conversions {
         *last_job = LastJob { seen_at: now, failure: Some(why), failures, ..*last_job };
     }
 
-    /// Commands that end the jobs that have taken too long, or one of whose stores is down.
+    /// Commands that end the jobs that make no progress, or one of whose stores is down.
     pub fn end_late_jobs(&mut self, now: Time, state: &Metadata) -> Vec<Command> {
         let storage = state.storage();
-        let mut before = std::mem::take(&mut self.job_starts);
+        let mut before = std::mem::take(&mut self.jobs);
+        let copied = std::mem::take(&mut self.copied_bytes);
         let mut commands = vec![];
         for (&handle, job) in storage.jobs().iter() {
             let CodingJob::Building { epoch, plan, .. } = job else { continue };
-            let began = before.remove(&(handle, *epoch)).unwrap_or(now);
-            self.job_starts.insert((handle, *epoch), began);
+            let mut progress = before.remove(&(handle, *epoch)).unwrap_or_else(|| AttemptProgress::new(now));
+            for (target, _) in plan.targets(handle) {
+                progress.observe(now, target, &copied);
+            }
+            let is_stalled = progress.stalled_for(now) > self.limits.job_timeout;
+            self.jobs.insert((handle, *epoch), progress);
 
             let chunk = &storage.chunks()[&handle];
             let mut needed = plan
@@ -216,9 +224,7 @@ impl Conversions {
                 .into_iter()
                 .map(|(store, _)| store)
                 .chain(storage.chunks().holders(chunk).replicas().iter().copied());
-            if now.since(began) > self.limits.job_timeout
-                || needed.any(|store| !storage.stores().is_up(store))
-            {
+            if is_stalled || needed.any(|store| !storage.stores().is_up(store)) {
                 let report = JobReport::GaveUp(JobFailure::Late);
                 self.on_failure(now, handle, JobFailure::Late);
                 commands.push(Command::Recoded { handle, epoch: *epoch, store: chunk.primary, report });

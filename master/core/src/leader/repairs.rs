@@ -1,11 +1,12 @@
 //! The schedule of the planner's steps: keeps a queue of the chunks with flaws, the most urgent first,
-//! proposes their steps, and ends attempts that take too long. Only the attempts are in the masters' log; a
+//! proposes their steps, and ends attempts without progress. Only the attempts are in the masters' log; a
 //! new leader rebuilds the rest.
 //!
 //! The caller goes through these steps in each round: `begin_round`, `list`, `end_late_attempts`, and then
 //! `next` until there is nothing more to do.
 
 use super::StoreObservations;
+use super::copy_progress::AttemptProgress;
 use crate::planner::{
     BlockReason, Flaw, KnownStores, PendingRepair, Plan, Planner, RepairCursor, StoreView, Traffic,
 };
@@ -47,7 +48,7 @@ pub struct RepairTimes {
     pub dead_after: Span,
     /// Like `dead_after`, for strips whose chunk would survive another loss.
     pub strips_dead_after: Span,
-    /// An attempt that takes longer is ended. So is a move that no store has begun to copy within this time.
+    /// An attempt ends after this time without progress. So does a move that no store has begun to copy.
     pub attempt_timeout: Span,
     /// The pause after a search that found nothing, since each search examines all replica sets. A change of
     /// the dead stores ends the pause.
@@ -87,8 +88,9 @@ pub struct Repairs {
     walk: ChunkWalk,
     /// Chunks that are marked to be moved, but that no store copies yet, and since when.
     idle_moves: BTreeMap<ChunkHandle, Time>,
-    /// The attempts in progress, and when this leader first saw them.
-    attempt_starts: BTreeMap<(ChunkHandle, u64), Time>,
+    attempts: BTreeMap<(ChunkHandle, u64), AttemptProgress>,
+    /// What stores have received since the last round.
+    copied_bytes: BTreeMap<StoreId, u64>,
     /// Chunks that could not be repaired, and when to consider them again.
     retry_at: BTreeMap<ChunkHandle, Time>,
     /// The flawed chunks, for `cairn admin repair`.
@@ -296,13 +298,14 @@ impl Repairs {
         self.stores.known.now_wall_ns = wall_ns;
     }
 
-    /// Updates which stores support strips, which rebuilds are paused, and which chunks have blocked writers.
+    /// Takes the stores' reports for the next round.
     pub fn on_store_observations(&mut self, observed: &StoreObservations) {
         let known = &mut self.stores.known;
         known.strip_capable.clone_from(&observed.strip_capable);
         known.paused_rebuilds.clone_from(&observed.paused_rebuilds);
         known.damaged_chunks.clone_from(&observed.damaged_chunks);
         self.stores.blocked_chunks.clone_from(&observed.blocked_chunks);
+        self.copied_bytes.clone_from(&observed.copied_bytes);
     }
 
     /// Queues a chunk, evicting a less urgent one if the queue is full. Returns whether the chunk is queued.
@@ -382,21 +385,24 @@ impl Repairs {
         (pending.collect(), count)
     }
 
-    /// Commands that end the attempts that have taken too long, or whose source or target is down, and the
-    /// moves that no store has begun to copy within that time.
+    /// Commands that end the attempts that make no progress, or whose source or target is down, and the
+    /// moves that no store has begun to copy in time.
     pub fn end_late_attempts(&mut self, now: Time, state: &Metadata) -> Vec<Command> {
         let storage = state.storage();
         let attempts: BTreeSet<(ChunkHandle, u64)> =
             storage.repairs().map(|(handle, repair)| (handle, repair.attempt)).collect();
-        self.attempt_starts.retain(|attempt, _| attempts.contains(attempt));
+        let copied = std::mem::take(&mut self.copied_bytes);
+        self.attempts.retain(|attempt, _| attempts.contains(attempt));
 
         let is_over = |(handle, repair): &(ChunkHandle, RepairAttempt)| {
-            let began = *self.attempt_starts.entry((*handle, repair.attempt)).or_insert(now);
+            let progress =
+                self.attempts.entry((*handle, repair.attempt)).or_insert_with(|| AttemptProgress::new(now));
+            progress.observe(now, repair.target, &copied);
             let has_source =
                 storage.chunk(*handle).is_some_and(|chunk| storage.stores().is_up(chunk.primary));
             !has_source
                 || !storage.stores().is_up(repair.target)
-                || now.since(began) > self.times.attempt_timeout
+                || progress.stalled_for(now) > self.times.attempt_timeout
         };
         let over = storage.repairs().filter(is_over);
         let mut commands: Vec<Command> =

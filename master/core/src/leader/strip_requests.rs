@@ -60,6 +60,8 @@ pub struct StoreObservations {
     pub damaged_chunks: BTreeSet<ChunkHandle>,
     /// The chunks whose writers wait for a replica that is down.
     pub blocked_chunks: BTreeSet<ChunkHandle>,
+    /// The bytes that stores have reported as copied to them since the last round.
+    pub copied_bytes: BTreeMap<StoreId, u64>,
 }
 
 impl Leadership {
@@ -75,6 +77,7 @@ impl Leadership {
             paused_rebuilds: paused.keys().copied().collect(),
             damaged_chunks: damaged.keys().copied().collect(),
             blocked_chunks: self.blocked_chunks.take(),
+            copied_bytes: self.copied_bytes.take_recent(),
         }
     }
 

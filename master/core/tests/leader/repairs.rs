@@ -196,6 +196,28 @@ fn an_attempt_ends_after_three_minutes_or_when_its_target_is_down() {
     assert_eq!(ended, [end(second.attempt)]);
 }
 
+/// For how many minutes an attempt lasts, if its target receives this many MiB in each of the first ten.
+fn minutes_of_attempt(mib: u64) -> Option<u64> {
+    let mut cluster = Cluster::new(4);
+    let mut repairs = Repairs::default();
+    let config = cluster.chunk("/f");
+    cluster.down(config.members[2]);
+    round(&mut cluster, &mut repairs, 0);
+    round(&mut cluster, &mut repairs, 30_000);
+    let target = cluster.state.storage().repair(config.handle).unwrap().target;
+    (0..20).find(|minute: &u64| {
+        let now = ms(30_050 + minute * 60_001);
+        cluster.leader.on_copied_bytes(target, (5000 + mib * minute.min(&10)) << 20);
+        repairs.on_store_observations(&cluster.leader.take_store_observations(now, &cluster.state));
+        !repairs.end_late_attempts(now, &cluster.state).is_empty()
+    })
+}
+
+#[test]
+fn an_attempt_lasts_while_its_target_receives_data_unless_it_is_passed_over() {
+    assert_eq!([0, 1, 1000].map(minutes_of_attempt), [Some(3), Some(13), Some(5)]);
+}
+
 /// No other repair of a chunk begins during an attempt, and with one live replica its writes wait for that.
 #[test]
 fn an_attempt_ends_when_the_primary_from_which_it_copies_is_down() {

@@ -103,6 +103,20 @@ fn code_of(state: &Metadata, handle: ChunkHandle) -> Option<ErasureCode> {
 }
 
 #[test]
+fn a_job_lasts_while_one_of_its_targets_receives_data() {
+    let Converting { d, stores, .. } = Converting::new();
+    let mut conversions = Conversions::default();
+    let minutes = (0..20).find(|minute: &u64| {
+        let now = Time(minute * 60_000_000_001);
+        let copied_bytes = [(stores[1], u64::from(*minute <= 10))].into();
+        let news = StoreObservations { copied_bytes, ..StoreObservations::default() };
+        conversions.on_store_observations(now, &d.state, news);
+        !conversions.end_late_jobs(now, &d.state).is_empty()
+    });
+    assert_eq!(minutes, Some(13));
+}
+
+#[test]
 fn only_large_old_chunks_below_a_policy_are_converted() {
     let mut d = with_racks(&["r"; 7]);
     let due = add_file(&mut d, "/archive/deep/large", LENGTH).handle;
