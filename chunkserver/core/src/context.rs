@@ -8,6 +8,7 @@ mod chain;
 mod comparison;
 pub(crate) mod copy_throttle;
 mod idle_clients;
+mod link_share;
 mod overwrites;
 mod queries;
 mod read_ahead;
@@ -22,6 +23,7 @@ mod validity;
 mod young_chunks;
 
 pub(crate) use comparison::Completeness;
+pub(crate) use link_share::Pull;
 pub(crate) use overwrites::WriteWaiter;
 pub(crate) use reads::{CopyRequestId, ReadFor};
 pub(crate) use request::{ClientRequest, ReplyTo, refused};
@@ -39,6 +41,7 @@ use common::{ChunkHandle, Code, Epoch, Mutant, Serial, SessionId, Span, StoreId,
 use comparison::Comparisons;
 use copy_throttle::CopyThrottle;
 use idle_clients::IdleClients;
+use link_share::LinkShare;
 use overwrites::Overwrites;
 use queries::QueryNumbers;
 use read_ahead::Streams;
@@ -71,6 +74,7 @@ pub(crate) struct Context {
     pub validity_tokens: ValidityTokens,
     pub query_numbers: QueryNumbers,
     pub copy_throttle: CopyThrottle,
+    pub link_share: LinkShare,
     pub peers: PeerHealth,
     pub lists: WorkLists,
     pub counters: Counters,
@@ -153,6 +157,7 @@ impl Context {
             validity_tokens: ValidityTokens::default(),
             query_numbers: QueryNumbers::default(),
             copy_throttle: CopyThrottle::default(),
+            link_share: LinkShare::default(),
             peers: PeerHealth::default(),
             lists: WorkLists::default(),
             counters: Counters::default(),

@@ -96,6 +96,7 @@ impl Node {
 
         match input {
             Input::Client { conn, request, epoch, snapshot, msg, data } => {
+                self.cx.link_share.on_written(self.cx.now, data.len() as u64);
                 let reply_to = ReplyTo(conn, request);
                 self.on_client_request(ClientRequest { reply_to, epoch, snapshot, msg, data })
             }
@@ -167,6 +168,7 @@ impl Node {
         let held = (self.cx.staged.bytes() > 0).then_some(self.next_staging_check);
         let disk = self.cx.store.log.next_due(self.cx.now).into_iter().chain(self.cx.store.queue.deadline());
         let upkeep = self.upkeep.scrub.due().into_iter().chain(self.upkeep.inventory.due());
+        let upkeep = upkeep.chain(self.cx.link_share.deadline());
         self.cx.timers.next_deadline().into_iter().chain(held).chain(upkeep).chain(disk).min()
     }
 
@@ -196,6 +198,10 @@ impl Node {
         self.run_tasks();
         while let Some(timer) = self.cx.timers.pop_due(self.cx.now) {
             self.on_timer(timer);
+            self.run_tasks();
+        }
+        while let Some(pull) = self.cx.link_share.next_turn(self.cx.now) {
+            self.on_timer(pull.timer());
             self.run_tasks();
         }
 

@@ -4,6 +4,7 @@
 //! The controller is delay-based, like LEDBAT (RFC 6817). It learns the latencies without copies. While the
 //! current ones are far above these, it lowers the rate by a factor, and otherwise it raises it. Without
 //! clients there is no limit. With clients the rate does not fall below a minimum, so that every copy ends.
+//! This sees only the disk. `link_share.rs` protects the link, and may allow less.
 
 use common::limits::COPY_MIN_BYTES_PER_S;
 use common::{Span, Time};

@@ -13,7 +13,7 @@ use common::{ChunkHandle, Code, Epoch, Refusal, StoreId, Time};
 use std::collections::BTreeMap;
 
 /// Identifies a request between the source and the receiver of a copy.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CopyRequestId {
     pub peer: StoreId,
     pub copy: CopyId,

@@ -17,7 +17,7 @@ pub(crate) enum Timer {
     ReadTimeout(ChunkHandle),
     /// Other replicas have not reported their last record.
     RetryComparison(ChunkHandle),
-    /// The primary has not answered a copy's request for data.
+    /// The primary has not answered a copy's request for data, or the next request may be sent.
     RetryCopy(ChunkHandle),
     /// The copy throttle now allows the reply to a delayed request for data.
     SendCopy(ChunkHandle),

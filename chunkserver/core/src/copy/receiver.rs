@@ -7,7 +7,7 @@
 //! store is the start of the new one, and stays until the record replaces it.
 
 use crate::chunks::Chunks;
-use crate::context::{Context, CopyRequestId, Timer};
+use crate::context::{Context, CopyRequestId, Pull, Timer};
 use crate::replica::Chunk;
 use crate::store::alloc::Blocks;
 use crate::store::format::{Record, RecordPlace, Run};
@@ -21,7 +21,7 @@ use common::limits::{BLOCK_BYTES, COPIES_TO_STORE_MAX, LOG_BATCH_BYTES_MAX};
 use common::wire::Piece;
 use common::wire::chunk_chunk::{Answers, COPY_ANSWERS_MANY, CopyId, LogPoint, Peer};
 use common::wire::chunk_master::{RepairInstruction, ReplicaRemoval};
-use common::{ChunkHandle, Epoch, Mutant, Serial, Span, StoreId, Time};
+use common::{ChunkHandle, Code, Epoch, Mutant, Serial, Span, StoreId, Time};
 use std::collections::BTreeMap;
 
 /// Retry interval of an unanswered request, in milliseconds. A retry has the same nonce, so a late answer
@@ -64,6 +64,9 @@ struct IncomingCopy {
     /// this size and not the maximum, because most chunks are small.
     throttled_until: Option<Time>,
     last_reply_bytes: u64,
+    /// The chunk's length according to the last reply. It is 0 before, so the first request takes no turn: it
+    /// may have to wait for a takeover.
+    source_length: u32,
     /// The number of the open request, or 0 if there is none, and when it is repeated.
     nonce: u64,
     retry_at: Time,
@@ -109,6 +112,11 @@ impl IncomingCopy {
         }
 
         if self.nonce == 0 {
+            // Later rounds must be faster than the chunk's writers, so they do not yield to them.
+            if self.rounds == 0 && !cx.link_share.take_turn(cx.now, Pull::Copy(handle), self.source_length) {
+                self.retry_at = cx.now;
+                return;
+            }
             self.nonce = cx.store.next_nonce();
         }
         let IncomingCopy { nonce, changed_since: since, next_offset: from, is_last_round, .. } = *self;
@@ -130,6 +138,15 @@ impl IncomingCopy {
         self.retry_at = cx.now + Span::from_ms(if is_last_round { RETRY_LAST_ROUND_MS } else { RETRY_MS });
         cx.timers.set(self.retry_at, Timer::RetryCopy(handle));
         cx.send(self.state.config.primary, msg);
+    }
+
+    /// The primary's pause has ended, so it may have accepted writes.
+    fn repeat_last_round(&mut self, chunks: &Chunks, cx: &mut Context) {
+        self.nonce = 0;
+        self.round_start = None;
+        self.next_offset = 0;
+        self.reply_cache = None;
+        self.send_request(chunks, cx);
     }
 
     fn end_round(&mut self, point: LogPoint, length: u32) {
@@ -280,6 +297,7 @@ impl IncomingCopies {
             round_bytes: 0,
             throttled_until: None,
             last_reply_bytes: BLOCK_BYTES as u64,
+            source_length: 0,
             nonce: 0,
             retry_at: cx.now,
             next_offset: 0,
@@ -295,6 +313,7 @@ impl IncomingCopies {
     pub fn end(&mut self, handle: ChunkHandle, chunks: &mut Chunks, cx: &mut Context) {
         let Some(incoming) = self.0.remove(&handle) else { return };
         cx.lists.copy_bases.remove(&handle);
+        cx.link_share.remove(Pull::Copy(handle));
         if incoming.installed {
             return discard_queued_applies(handle, chunks, cx);
         }
@@ -319,13 +338,27 @@ impl IncomingCopies {
     }
 
     /// The primary refuses to send this copy, or to go on with it.
-    pub fn on_refused(&mut self, from: StoreId, copy: CopyId, chunks: &mut Chunks, cx: &mut Context) {
-        if self.get_mut(copy).is_some_and(|incoming| incoming.state.config.primary == from) {
+    pub fn on_refused(
+        &mut self,
+        from: StoreId,
+        copy: CopyId,
+        code: Code,
+        chunks: &mut Chunks,
+        cx: &mut Context,
+    ) {
+        let Some(incoming) = self.get_mut(copy).filter(|incoming| incoming.state.config.primary == from)
+        else {
+            return;
+        };
+        let has_missed_pause = code == Code::Reconfiguring && incoming.is_last_round && !incoming.installed;
+        if !has_missed_pause {
             self.end(copy.handle, chunks, cx);
+        } else if incoming.reply_cache.is_some() {
+            incoming.repeat_last_round(chunks, cx);
         }
     }
 
-    /// Repeats a request that has had no answer for too long.
+    /// Sends a request that was held back, or repeats one that has had no answer for too long.
     pub fn on_timer(&mut self, handle: ChunkHandle, chunks: &Chunks, cx: &mut Context) {
         if let Some(incoming) = self.0.get_mut(&handle).filter(|incoming| incoming.retry_at <= cx.now) {
             incoming.send_request(chunks, cx);
@@ -350,13 +383,12 @@ impl IncomingCopies {
         // The request is answered. A second answer to it is ignored.
         incoming.nonce = 0;
         incoming.throttled_until = None;
+        incoming.source_length = length;
+        cx.link_share.on_pulled(cx.now, Pull::Copy(incoming.id.handle), data.len() as u64);
         incoming.last_reply_bytes =
             piece.as_ref().map_or(0, |(_, piece)| piece.len as u64).max(BLOCK_BYTES as u64);
         if incoming.is_last_round && incoming.round_start.is_some_and(|point| point != committed) {
-            // The primary's pause ended, and it accepted writes. Start the last round again.
-            incoming.round_start = None;
-            incoming.next_offset = 0;
-            return incoming.send_request(chunks, cx);
+            return incoming.repeat_last_round(chunks, cx);
         }
         incoming.round_start.get_or_insert(committed);
         let Some((at, piece)) = piece else {

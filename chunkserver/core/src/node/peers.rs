@@ -25,6 +25,9 @@ impl Node {
         }
 
         let Node { chunks, cx, incoming, upkeep, .. } = self;
+        if matches!(msg, Peer::Forward { .. } | Peer::Apply { .. } | Peer::Fetched { .. }) {
+            cx.link_share.on_written(cx.now, data.len() as u64);
+        }
         match msg {
             Peer::Forward { request, handle, index, total, chain, piece } => {
                 let fragment = PushedFragment { request, handle, index, total, chain, piece };
@@ -99,7 +102,7 @@ impl Node {
                     primary.on_copied(&mut chunk, from, copy, point, cx);
                 }
             }
-            Peer::CopyRefused { copy, code: _ } => incoming.on_refused(from, copy, chunks, cx),
+            Peer::CopyRefused { copy, code } => incoming.on_refused(from, copy, code, chunks, cx),
             Peer::Fork { handle, epoch, point, config } => {
                 let target = chunks.fork_target(config.handle, cx);
                 match chunks.open(handle).filter(|replica| !replica.chunk.is_placeholder()) {
@@ -194,6 +197,7 @@ impl Node {
     /// sends a message.
     pub(super) fn on_peer_unreachable(&mut self, peer: StoreId) {
         self.cx.peers.unreachable.insert(peer);
+        self.outgoing.on_connection_lost(peer);
         self.strips.on_connection_lost(peer, &self.chunks, &mut self.cx);
         let lost = self.cx.staged.abort_chains_through(peer);
         self.cx.break_chains(lost);
@@ -206,6 +210,7 @@ impl Node {
     /// sends them again, and repeats requests for data.
     pub(super) fn on_peer_reset(&mut self, peer: StoreId) {
         self.cx.peers.unreachable.remove(&peer);
+        self.outgoing.on_connection_lost(peer);
         self.strips.on_connection_lost(peer, &self.chunks, &mut self.cx);
         let lost = self.cx.staged.abort_chains_through(peer);
         self.cx.break_chains(lost);

@@ -46,8 +46,6 @@ pub(crate) struct Primary {
     progress_at: Time,
     /// The replica that was last reported to the masters as unresponsive.
     last_suspect: Option<StoreId>,
-    /// The last request of a copy that was answered with data, and when.
-    last_copy_sent: Option<joining::SentCopyData>,
     /// According to the masters, snapshots up to this number need no fork of the chunk. `None` forces a query
     /// before the next write.
     checked_snapshot: Option<u64>,

@@ -9,7 +9,7 @@
 
 use super::gather::{GatherFor, Gathered, Sources, StripRange};
 use super::{JOB_POLL_MS, JobContext};
-use crate::context::{Context, ReadFor, Task, Timer};
+use crate::context::{Context, Pull, ReadFor, Task, Timer};
 use crate::replica::Chunk;
 use crate::store::alloc::Blocks;
 use crate::store::format::{Record, RecordPlace, Run};
@@ -39,7 +39,7 @@ enum Step {
         at: Time,
         attempts: usize,
     },
-    /// The next fragment is requested at this time.
+    /// The next fragment is requested at this time, or with the next turn on the link after it.
     Fetch(Time),
     /// The fragment is being fetched by the gather with this number.
     Fetching(u64),
@@ -113,6 +113,10 @@ impl Build {
         (self.state.config.handle, self.state.config.epoch)
     }
 
+    fn pull(&self) -> Pull {
+        Pull::Build(self.id().0.chunk())
+    }
+
     fn label_epoch(&self) -> Epoch {
         match &self.source {
             BuildSource::Primary(_) => self.id().1,
@@ -164,6 +168,10 @@ impl Build {
                         Sources::Stores { stores: coded.stores.clone(), suspected }
                     }
                 };
+                let needs_turn = !self.is_urgent && !matches!(sources, Sources::OwnReplica { .. });
+                if needs_turn && !env.cx.link_share.take_turn(env.cx.now, self.pull(), self.state.length) {
+                    return;
+                }
                 let (range, _) = self.range_at(self.fetched_bytes, label);
                 self.step =
                     Step::Fetching(env.gathers.begin(range, sources, GatherFor::Build, env.chunks, env.cx));
@@ -205,11 +213,12 @@ impl Build {
     }
 
     pub fn on_gathered(&mut self, gathered: Gathered, env: &mut JobContext) {
-        let Gathered { number, range, result, is_lost, .. } = gathered;
+        let Gathered { number, range, result, is_lost, received_bytes, .. } = gathered;
         let (Step::Fetching(awaited), Some(label)) = (&self.step, &self.label) else { return };
         if *awaited != number {
             return;
         }
+        env.cx.link_share.on_pulled(env.cx.now, self.pull(), received_bytes);
 
         let len = self.range_at(self.fetched_bytes, label).1.min(range.len);
         let is_left_out = is_lost && !self.id().0.is_strip() && self.lost_blocks.len() < LOST_BLOCKS_MAX;
@@ -407,8 +416,9 @@ impl Build {
     }
 
     /// Frees the blocks, unless the record is in the log. Those that are being written are freed when that
-    /// has ended.
+    /// has ended. The build also loses its turn on the link.
     pub fn free_blocks(&mut self, cx: &mut Context) {
+        cx.link_share.remove(self.pull());
         self.reservation.release(&mut cx.store);
         std::mem::take(&mut self.writer).abandon(&self.runs, &mut cx.store);
         self.runs.clear();

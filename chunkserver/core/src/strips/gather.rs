@@ -19,8 +19,11 @@ use common::wire::strips::{Label, StripMessage};
 use common::{ChunkHandle, Code, Epoch, ErasureCode, Mutant, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Timeout of one attempt to gather a range.
+/// A gather fails after this time without progress: data for it, or data that was ahead of its own.
 const GATHER_TIMEOUT: Span = Span::from_ms(1500);
+/// The timeout if the primary of a conversion is the only source. A retry would only lengthen its queue, in
+/// which this store cannot see the answers to other stores.
+const ONLY_SOURCE_TIMEOUT: Span = Span::from_ms(30_000);
 
 /// Whole blocks of a strip.
 #[derive(Clone, Copy, Debug)]
@@ -67,11 +70,12 @@ impl GatherFor {
     /// How long to wait for a reply before hedging with reads of other strips, which costs several reads.
     /// If this store's disk seeks, those of the other strips probably do, too.
     fn hedge_delay(self, cx: &Context) -> Span {
-        Span::from_ms(if matches!(self, GatherFor::Client(_)) && !cx.store.queue.is_seeking() {
-            20
-        } else {
-            250
-        })
+        let delay = Span::from_ms(250);
+        match self {
+            GatherFor::Client(_) if !cx.store.queue.is_seeking() => Span::from_ms(20),
+            GatherFor::Build => delay.max(cx.link_share.queue_time()),
+            _ => delay,
+        }
     }
 }
 
@@ -87,6 +91,8 @@ pub(super) struct Gathered {
     /// Whether the range is one block that nothing can bring back: too many strips are damaged there, or lost
     /// for good.
     pub is_lost: bool,
+    /// The data that other stores have sent for it.
+    pub received_bytes: u64,
 }
 
 /// The data of the requested strip, or of enough other strips to decode it.
@@ -129,7 +135,15 @@ struct Gather {
     in_flight: BTreeMap<usize, Time>,
     parts: RowParts,
     damaged_strips: usize,
+    received_bytes: u64,
     deadline: Time,
+}
+
+/// The last data that a store has sent for any gather.
+#[derive(Clone, Copy, Debug)]
+struct Delivery {
+    number: u64,
+    at: Time,
 }
 
 impl Gather {
@@ -158,7 +172,7 @@ impl Gather {
     fn extend_for_busy_disk(&mut self, cx: &Context) {
         let queue = &cx.store.queue;
         let is_hung = queue.stalled_since().is_some_and(|at| cx.now.since(at) > Span::from_ms(DISK_HUNG_MS));
-        if cx.now < self.deadline || !queue.is_seeking() || is_hung || cx.store.failure().is_some() {
+        if cx.now < self.deadline || is_hung || cx.store.failure().is_some() {
             return;
         }
         let local: Vec<usize> =
@@ -166,6 +180,22 @@ impl Gather {
         for position in local {
             self.deadline = cx.now + GATHER_TIMEOUT;
             self.in_flight.insert(position, self.deadline);
+        }
+    }
+
+    /// Extends the times of the requests to stores that still answer gathers before this `number`.
+    fn extend_for_busy_stores(
+        &mut self,
+        number: u64,
+        deliveries: &BTreeMap<StoreId, Delivery>,
+        cx: &Context,
+    ) {
+        let Sources::Stores { stores, .. } = &self.sources else { return };
+        for (position, expected) in &mut self.in_flight {
+            if let Some(ahead) = deliveries.get(&stores[*position]).filter(|last| last.number < number) {
+                *expected = (ahead.at + self.purpose.hedge_delay(cx)).max(*expected);
+                self.deadline = self.deadline.max(ahead.at + GATHER_TIMEOUT);
+            }
         }
     }
 
@@ -200,6 +230,7 @@ pub(super) struct Gathers {
     ended: VecDeque<Gathered>,
     /// Stores that missed a deadline and have not replied since. Requests to them are hedged at once.
     silent_stores: BTreeSet<StoreId>,
+    deliveries: BTreeMap<StoreId, Delivery>,
 }
 
 impl Gathers {
@@ -246,6 +277,7 @@ impl Gathers {
             Sources::OwnReplica { .. } | Sources::OneStore(_) => [wanted].into(),
         };
 
+        let has_one_source = matches!((&sources, purpose), (Sources::OneStore(_), GatherFor::Build));
         let gather = Gather {
             first_nonce: first_number,
             range,
@@ -255,7 +287,8 @@ impl Gathers {
             in_flight: BTreeMap::new(),
             parts: RowParts::default(),
             damaged_strips: 0,
-            deadline: cx.now + GATHER_TIMEOUT,
+            received_bytes: 0,
+            deadline: cx.now + if has_one_source { ONLY_SOURCE_TIMEOUT } else { GATHER_TIMEOUT },
         };
 
         self.pending.insert(number, gather);
@@ -275,6 +308,7 @@ impl Gathers {
     fn advance(&mut self, number: u64, chunks: &Chunks, cx: &mut Context) {
         let Some(mut gather) = self.pending.remove(&number) else { return };
         gather.extend_for_busy_disk(cx);
+        gather.extend_for_busy_stores(number, &self.deliveries, cx);
 
         while !gather.is_complete()
             && cx.now < gather.deadline
@@ -315,7 +349,14 @@ impl Gathers {
         cx.timers.cancel(Timer::GatherTimeout(number));
         let is_lost = !is_complete && gather.is_lost(cx);
         let Gather {
-            first_nonce: first_number, range, sources, purpose, parts, damaged_strips: damaged, ..
+            first_nonce: first_number,
+            range,
+            sources,
+            purpose,
+            parts,
+            damaged_strips: damaged,
+            received_bytes,
+            ..
         } = gather;
         if is_halved {
             let range = StripRange { len: (range.len / 2).next_multiple_of(BLOCK_BYTES as u32), ..range };
@@ -325,12 +366,20 @@ impl Gathers {
 
         let why = if damaged > 0 { Code::Corrupt } else { Code::Unavailable };
         let result = if is_complete { Ok(parts) } else { Err(why) };
-        self.ended.push_back(Gathered { number: first_number, range, purpose, result, is_lost });
+        self.ended.push_back(Gathered {
+            number: first_number,
+            range,
+            purpose,
+            result,
+            is_lost,
+            received_bytes,
+        });
     }
 
     /// An answer is late, or the time of the request is over.
     pub fn on_timer(&mut self, number: u64, chunks: &Chunks, cx: &mut Context) {
-        if let Some(gather) = self.pending.get(&number) {
+        if let Some(gather) = self.pending.get_mut(&number) {
+            gather.extend_for_busy_stores(number, &self.deliveries, cx);
             let late = gather.in_flight.iter().filter(|(_, deadline)| **deadline <= cx.now);
             let late = late.map(|(position, _)| gather.store_of(*position, cx.id));
             self.silent_stores.extend(late.filter(|store| *store != cx.id));
@@ -349,12 +398,20 @@ impl Gathers {
         cx: &mut Context,
     ) {
         self.silent_stores.remove(&from);
+        if from != cx.id && read.is_ok() {
+            self.deliveries.insert(from, Delivery { number, at: cx.now });
+        }
+
         let is_awaited =
             |g: &&mut Gather| g.in_flight.contains_key(&position) && g.store_of(position, cx.id) == from;
         let Some(gather) = self.pending.get_mut(&number).filter(is_awaited) else { return };
         gather.in_flight.remove(&position);
         gather.damaged_strips += usize::from(matches!(read, Err(Code::Corrupt)));
         if let Some((piece, data)) = read.ok().filter(|(_, data)| data.len() == gather.range.len as usize) {
+            if from != cx.id {
+                gather.received_bytes += data.len() as u64;
+                gather.deadline = gather.deadline.max(cx.now + GATHER_TIMEOUT);
+            }
             gather.parts.row.insert(position, data);
             if position == position_of(gather.range.strip) {
                 gather.parts.piece = Some(piece);
@@ -408,4 +465,50 @@ fn read_local(number: u64, position: usize, gather: &Gather, chunks: &Chunks, cx
     cx.read_ahead(state.config.handle, &state.extents, from..end, &reader);
     cx.read(state.config.handle, parts_of(extents, from, from + len), reader);
     true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::context::tombstones::Tombstones;
+    use crate::store::alloc::Alloc;
+    use crate::store::crc::CrcTable;
+    use crate::store::log::Log;
+    use crate::store::{Store, StoreConfig};
+
+    fn context() -> Context {
+        let config = StoreConfig::default();
+        let log = Log::new(config.log_segment_bytes, config.log_segments, 0, 1, 0, 0);
+        let alloc = Alloc::new(config.extent_segment_bytes);
+        Context::new(StoreId(9), Store::new(config, log, alloc, CrcTable::default()), Tombstones::default())
+    }
+
+    /// Begins 20 gathers of one strip, and answers these, one every 200 ms. Returns the numbers of requests
+    /// that were sent, and of gathers that have failed.
+    fn requests_and_failures(answered: std::ops::Range<usize>) -> (usize, usize) {
+        let cx = &mut context();
+        let chunks = Chunks::recovered(BTreeMap::new());
+        let mut gathers = Gathers::default();
+        let code: ErasureCode = "4+2".parse().unwrap();
+        let range =
+            StripRange { code, strip: ChunkHandle(1).strip(0), label: Epoch(1), offset: 0, len: 4096 };
+        let sources = Sources::Stores { stores: (1..=6).map(StoreId).collect(), suspected: vec![] };
+        let numbers = [(); 20].map(|()| gathers.begin(range, sources.clone(), GatherFor::Build, &chunks, cx));
+
+        let data = Bytes::from(vec![0; 4096]);
+        for number in &numbers[answered] {
+            cx.now = cx.now + Span::from_ms(200);
+            while let Some(Timer::GatherTimeout(late)) = cx.timers.pop_due(cx.now) {
+                gathers.on_timer(late, &chunks, cx);
+            }
+            gathers.on_data(StoreId(1), *number, 0, Ok((Piece::of(&data), data.clone())), &chunks, cx);
+        }
+        (cx.out.len(), gathers.ended.iter().filter(|ended| ended.result.is_err()).count())
+    }
+
+    #[test]
+    fn a_gather_waits_while_earlier_ones_are_answered_but_not_while_later_ones_are() {
+        assert_eq!(requests_and_failures(0..20), (20, 0));
+        assert_eq!(requests_and_failures(1..20), (25, 1));
+    }
 }

@@ -45,6 +45,7 @@ const BROKEN: &[(&str, Mutant)] = &[
     ("18-truncation-at-a-new-primary", Mutant::CutAtOtherStore),
     ("20-young-chunk", Mutant::YoungForEver),
     ("21-late-answer", Mutant::LateAnswer),
+    ("24-slow-copy", Mutant::GoOnAfterAsked),
 ];
 
 fn is_update() -> bool {

@@ -12,10 +12,9 @@ use common::wire::chunk_chunk::{
 };
 use common::{ClientId, Code, Mutant, Serial, Span, StoreId, Time};
 
-/// If the joining replica repeats a request, the primary does not send the data again before this time, in
-/// milliseconds. The first answer is probably still queued behind others; it is lost only if the connection
-/// broke.
-const RETRANSMIT_MS: u64 = 2000;
+/// Writes continue after this time even if the last round makes progress. Otherwise a very slow joining
+/// replica would make them fail.
+const PAUSE_MAX: Span = Span::from_ms(4 * WRITE_PAUSE_MS);
 
 /// If a takeover has waited for a missing record for this long, a request to copy the chunk restarts it. In
 /// milliseconds.
@@ -29,13 +28,6 @@ pub(crate) struct CopyRequest {
     pub from: u32,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SentCopyData {
-    peer: StoreId,
-    nonce: u64,
-    at: Time,
-}
-
 /// The last round of a copy. While it is set, the primary accepts no writes to the chunk.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingJoin {
@@ -43,6 +35,9 @@ pub(super) struct PendingJoin {
     copy: CopyId,
     /// Writes continue at this time, unless the masters have been asked to add the replica.
     pause_until: Time,
+    paused_at: Time,
+    /// The highest offset that the joining replica has requested during the pause.
+    reached: u32,
     /// The masters have been asked to add the replica. From then on only their answer ends the pause: they
     /// could add the replica later, which would lack writes that were accepted meanwhile.
     pub is_requested: bool,
@@ -54,6 +49,14 @@ pub(super) struct PendingJoin {
 }
 
 impl PendingJoin {
+    /// Extends the pause if a request from this offset shows progress.
+    fn on_request(&mut self, from: u32, now: Time) {
+        if from > self.reached {
+            self.reached = from;
+            self.pause_until = (now + Span::from_ms(WRITE_PAUSE_MS)).min(self.paused_at + PAUSE_MAX);
+        }
+    }
+
     /// Asks the masters to add the replica, and again after a while.
     fn request_join(&self, chunk: &mut ChunkMut, cx: &mut Context) {
         let CopyId { handle, epoch, attempt } = self.copy;
@@ -97,16 +100,14 @@ impl Primary {
         self.pauses.joining.is_some_and(|joining| joining.replica == replica)
     }
 
-    /// Whether the data of this request was sent less than `RETRANSMIT_MS` ago.
-    pub fn was_sent_recently(&self, request: CopyRequestId, now: Time) -> bool {
-        let sent =
-            self.last_copy_sent.filter(|sent| (sent.peer, sent.nonce) == (request.peer, request.nonce));
-        sent.is_some_and(|sent| now < sent.at + Span::from_ms(RETRANSMIT_MS))
-    }
-
-    pub fn send_copy_data(&mut self, chunk: &Chunk, request: CopyRequest, cx: &mut Context) {
+    /// Answers a request. Returns false if there is no data for it, which ends the round.
+    pub fn send_copy_data(&mut self, chunk: &Chunk, request: CopyRequest, cx: &mut Context) -> bool {
         let CopyRequest { id: request, changed_since: since, from } = request;
         let CopyRequestId { peer: to, copy, nonce } = request;
+        if let Some(joining) = self.pauses.joining.as_mut().filter(|joining| joining.copy == copy) {
+            joining.on_request(from, cx.now);
+        }
+
         let extents = &chunk.state.extents;
         let committed = chunk.state.last_committed;
         let length = chunk.state.length;
@@ -116,16 +117,17 @@ impl Primary {
         // are in the uncommitted tail, which is sent later.
         let changed = extents.next_changed_range(from, since, PIECE_BYTES_MAX as u32);
         let Some(changed) = changed.filter(|range| range.start < length) else {
-            return cx.send(to, Peer::CopyData { copy, nonce, piece: None, committed, length });
+            cx.send(to, Peer::CopyData { copy, nonce, piece: None, committed, length });
+            return false;
         };
         let at = changed.start;
         let end = changed.end.min(length);
 
-        self.last_copy_sent = Some(SentCopyData { peer: to, nonce, at: cx.now });
         let parts = parts_of(extents.range(at, end), at, end);
         let reader = ReadFor::Copy { request, at, committed, length, is_last_round: self.is_joined_by(to) };
         cx.read_ahead(copy.handle, extents, at..end, &reader);
         cx.read(copy.handle, parts, reader);
+        true
     }
 
     /// Pauses writes for the last round of this copy. Returns true if no write is in flight any more, or if
@@ -151,6 +153,8 @@ impl Primary {
                     replica,
                     copy,
                     pause_until: until,
+                    paused_at: cx.now,
+                    reached: 0,
                     is_requested: false,
                     accepts_large_pages: false,
                     tail_sent: None,
@@ -162,7 +166,7 @@ impl Primary {
         chunk.state.tail.is_empty() || is_stuck || Mutant::LastRoundWithTail.on()
     }
 
-    /// The time of the last round is over. Writes continue, unless the masters have been asked to add the
+    /// Writes continue if the time of the last round is over, unless the masters have been asked to add the
     /// replica: then they are asked again.
     pub fn on_pause_timeout(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         match &self.pauses.joining {
@@ -173,7 +177,8 @@ impl Primary {
                 self.pauses.joining = None;
                 chunk.resume(cx);
             }
-            _ => {}
+            Some(joining) => cx.timers.set(joining.pause_until, Timer::PauseTimeout(joining.copy.handle)),
+            None => {}
         }
     }
 

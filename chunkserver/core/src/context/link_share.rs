@@ -1,0 +1,206 @@
+//! Shares the link into this store between the writes of clients and the data that copies and builds pull.
+//! The receiver decides that, since no sender sees the others.
+//!
+//! The answers tell how long a byte takes on the link. From that follow a *window*, which keeps the queue
+//! short and lets the oldest copies end first, and whether writers use so much of the link that they may want
+//! more. While they do, pulls rest between their turns. On a link that is not the limit, neither has an
+//! effect.
+
+use crate::context::Timer;
+use common::limits::PIECE_BYTES_MAX;
+use common::{ChunkHandle, Span, Time};
+use std::collections::{BTreeMap, VecDeque};
+
+/// Busy writers get this many parts of the link, and pulls one.
+const WRITER_PARTS: u64 = 5;
+/// Writers are busy while they use one nth of the link. They get that much even before pulls have yielded.
+const BUSY_DIVISOR: u64 = 3;
+/// Writers stay busy for at most the time of this many bytes. That bridges their waits for commits, and
+/// the answers to a whole window.
+const BUSY_BYTES_MAX: u64 = 24 * PIECE_BYTES_MAX as u64;
+/// The window has as many requests as the link answers in this time.
+const WINDOW: Span = Span::from_ms(80);
+/// A single request would leave the link idle while its source reads the data.
+const WINDOW_REQUESTS_MIN: u64 = 2;
+/// A request that is this late leaves the window, so that a silent source stops no other pull.
+const OVERDUE: Span = Span::from_ms(500);
+/// Every nth turn goes to the pull that has waited longest. Otherwise a slow source of the oldest copies
+/// would pass for a slow link.
+const LONGEST_WAIT_EVERY: u64 = 8;
+/// Each byte of its length makes a pull count as this much younger, about a second for each MiB. So a short
+/// chunk does not wait for long ones that began shortly before it.
+const RANK_NS_PER_BYTE: u64 = 1000;
+/// The time of a shorter answer says little about the link.
+const SAMPLE_BYTES_MIN: u64 = PIECE_BYTES_MAX as u64 / 2;
+const SAMPLES_MAX: usize = 32;
+
+/// Background work that requests data from other stores, with one open request at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Pull {
+    Copy(ChunkHandle),
+    Build(ChunkHandle),
+}
+
+impl Pull {
+    /// The timer whose handler sends the request.
+    pub fn timer(self) -> Timer {
+        match self {
+            Pull::Copy(handle) => Timer::RetryCopy(handle),
+            Pull::Build(handle) => Timer::JobStep(handle),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    bytes: u64,
+    latency: Span,
+    /// The part of the latency after the previous answer.
+    gap: Span,
+}
+
+/// The speed of the link, according to the latest answers. It counts as unlimited before the first one.
+#[derive(Clone, Debug, Default)]
+struct LinkSpeed {
+    samples: VecDeque<Sample>,
+    answered_at: Time,
+    ns_per_kib: u64,
+    mean_answer_bytes: u64,
+}
+
+impl LinkSpeed {
+    fn on_answer(&mut self, now: Time, sent: Time, bytes: u64) {
+        let gap = now.since(sent.max(self.answered_at));
+        self.answered_at = now;
+        self.samples.push_front(Sample { bytes, latency: now.since(sent), gap });
+        self.samples.truncate(SAMPLES_MAX);
+
+        // The link is at least as fast as all answers together, which leaves out the length of the wire, and
+        // as the quickest one, which leaves out the waits at the source's disk.
+        let all_bytes: u64 = self.samples.iter().map(|sample| sample.bytes).sum();
+        let together = self.samples.iter().map(|sample| sample.gap.0).sum::<u64>() / (all_bytes / 1024);
+        let each = self.samples.iter().map(|sample| sample.latency.0 / (sample.bytes / 1024));
+        self.ns_per_kib = each.fold(together, u64::min);
+        self.mean_answer_bytes = all_bytes / self.samples.len() as u64;
+    }
+
+    fn is_known(&self) -> bool {
+        self.ns_per_kib > 0
+    }
+
+    fn time_of(&self, bytes: u64) -> Span {
+        Span(self.ns_per_kib.saturating_mul(bytes) / 1024)
+    }
+
+    fn window_requests(&self) -> usize {
+        (WINDOW.0 / self.time_of(self.mean_answer_bytes).0.max(1)).max(WINDOW_REQUESTS_MIN) as usize
+    }
+}
+
+/// What has arrived since a turn was last given.
+#[derive(Clone, Copy, Debug, Default)]
+struct Arrivals {
+    since: Time,
+    pulled_bytes: u64,
+    written_bytes: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LinkShare {
+    speed: LinkSpeed,
+    /// The pulls that have asked for a turn, and their ranks. The lowest rank goes first.
+    ranks: BTreeMap<Pull, Time>,
+    /// The pulls that wait for a turn, in the order in which they have asked.
+    waiting: Vec<Pull>,
+    /// The pulls that have a turn, and since when.
+    open: BTreeMap<Pull, Time>,
+    turns: u64,
+    arrivals: Arrivals,
+    writers_busy_until: Time,
+}
+
+impl LinkShare {
+    /// Whether a pull of `length` bytes in all may send its request. If not, `next_turn` will name it. A
+    /// single fragment needs no turn.
+    pub fn take_turn(&mut self, now: Time, pull: Pull, length: u32) -> bool {
+        if length as usize <= PIECE_BYTES_MAX {
+            return true;
+        }
+        if !self.open.contains_key(&pull) && !self.waiting.contains(&pull) {
+            self.ranks.entry(pull).or_insert(now + Span(u64::from(length) * RANK_NS_PER_BYTE));
+            self.waiting.push(pull);
+            if self.waiting.len() == 1 {
+                self.next_turn(now);
+            }
+        }
+        self.open.contains_key(&pull)
+    }
+
+    /// Gives a turn to a waiting pull, if one is due.
+    pub fn next_turn(&mut self, now: Time) -> Option<Pull> {
+        if self.deadline()? > now {
+            return None;
+        }
+        self.turns += 1;
+        let first =
+            (0..self.waiting.len()).min_by_key(|at| (self.ranks[&self.waiting[*at]], self.waiting[*at]))?;
+        let pull = self.waiting.remove(if self.turns.is_multiple_of(LONGEST_WAIT_EVERY) { 0 } else { first });
+        self.open.insert(pull, now);
+        self.arrivals = Arrivals { since: now, ..Arrivals::default() };
+        Some(pull)
+    }
+
+    /// When the next turn is due if nothing arrives. `None` if no pull waits.
+    pub fn deadline(&self) -> Option<Time> {
+        (!self.waiting.is_empty()).then(|| self.rests_until().max(self.window_full_until()))
+    }
+
+    /// A rest ends when the writers have had their parts, in bytes or in time, or are no longer busy.
+    fn rests_until(&self) -> Time {
+        let Arrivals { since, pulled_bytes, written_bytes } = self.arrivals;
+        if written_bytes >= WRITER_PARTS * pulled_bytes {
+            return since;
+        }
+        self.writers_busy_until.min(since + self.speed.time_of((WRITER_PARTS + 1) * pulled_bytes))
+    }
+
+    fn window_full_until(&self) -> Time {
+        let Some(excess) = self.open.len().checked_sub(self.speed.window_requests()) else { return Time(0) };
+        let mut sent: Vec<Time> = self.open.values().copied().collect();
+        *sent.select_nth_unstable(excess).1 + self.queue_time() + OVERDUE
+    }
+
+    /// How long the answers to the open requests take if they get half of the link.
+    pub fn queue_time(&self) -> Span {
+        self.speed.time_of(2 * self.open.len() as u64 * self.speed.mean_answer_bytes)
+    }
+
+    /// A request has ended with this many bytes from other stores. They count even if it had no turn.
+    pub fn on_pulled(&mut self, now: Time, pull: Pull, bytes: u64) {
+        if let Some(sent) = self.open.remove(&pull).filter(|_| bytes >= SAMPLE_BYTES_MIN) {
+            self.speed.on_answer(now, sent, bytes);
+        }
+        if !self.ranks.is_empty() {
+            self.arrivals.pulled_bytes += bytes;
+        }
+    }
+
+    /// Data of a write has arrived, from its client or through another store.
+    pub fn on_written(&mut self, now: Time, bytes: u64) {
+        if self.speed.is_known() {
+            self.arrivals.written_bytes += bytes;
+            let until = self.writers_busy_until.max(now) + self.speed.time_of(BUSY_DIVISOR * bytes);
+            self.writers_busy_until = until.min(now + self.speed.time_of(BUSY_BYTES_MAX));
+        }
+    }
+
+    /// Forgets a pull that has ended, or starts again.
+    pub fn remove(&mut self, pull: Pull) {
+        self.ranks.remove(&pull);
+        self.open.remove(&pull);
+        self.waiting.retain(|other| *other != pull);
+    }
+}
+
+#[cfg(test)]
+mod tests;
