@@ -8,8 +8,10 @@ pub(crate) mod hashing;
 
 use crate::auth::signature::PayloadAuth;
 use crate::http::error::{Kind, Result};
+use crate::http::limits::MemoryBudget;
 use crate::http::request::Head;
-use blocks::{BLOCK_BYTES, Block};
+use crate::http::socket::IDLE_TIMEOUT;
+use blocks::{BLOCK_BYTES, Blocks};
 use bytes::Bytes;
 use checksum::{Algorithm, DeclaredDigests, Hasher};
 use chunked::Decoder;
@@ -17,6 +19,7 @@ use futures::stream::{self, BoxStream, StreamExt};
 use hashing::{BodyHasher, DigestWorker, Digests};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
+use tokio::time::timeout;
 
 /// A body as HTTP delivers it. A client that waits for `100 Continue` gets that at the first read.
 pub struct RawBody {
@@ -35,7 +38,8 @@ impl RawBody {
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>> {
-        while let Some(frame) = self.incoming.frame().await {
+        let silent = |_| Kind::IncompleteBody.because("the rest of the body does not arrive");
+        while let Some(frame) = timeout(IDLE_TIMEOUT, self.incoming.frame()).await.map_err(silent)? {
             let broken = |error| Kind::IncompleteBody.because(format!("the body is not complete: {error}"));
             if let Ok(data) = frame.map_err(broken)?.into_data() {
                 self.received_bytes += data.len() as u64;
@@ -84,6 +88,7 @@ pub struct BodyReader<'a> {
     decoded: Bytes,
     /// Bytes that have not been returned.
     bytes_left: u64,
+    blocks: Blocks,
     expected: DeclaredDigests,
     hashing: BodyHasher,
     signed_digest: Option<([u8; 32], DigestWorker)>,
@@ -98,6 +103,7 @@ impl<'a> BodyReader<'a> {
         length: u64,
         expected: DeclaredDigests,
         wanted: Option<Algorithm>,
+        memory: &MemoryBudget,
     ) -> BodyReader<'a> {
         let (decoder, signed_digest) = match payload.clone() {
             PayloadAuth::Unsigned => (None, None),
@@ -118,6 +124,7 @@ impl<'a> BodyReader<'a> {
             undecoded: input,
             decoded: data,
             bytes_left: length,
+            blocks: Blocks::new(memory),
             expected,
             hashing,
             signed_digest,
@@ -131,13 +138,15 @@ impl<'a> BodyReader<'a> {
         }
         self.fill_or_fail().await?;
         let data = if self.bytes_left < BLOCK_BYTES as u64 {
+            self.blocks.make_room().await;
             std::mem::take(&mut self.decoded)
         } else {
-            let mut block = Block::empty();
-            while !block.fill(&mut self.decoded) {
-                self.fill_or_fail().await?;
+            loop {
+                match self.blocks.fill(&mut self.decoded).await {
+                    Some(block) => break block,
+                    None => self.fill_or_fail().await?,
+                }
             }
-            Bytes::from_owner(block)
         };
         // Cannot underflow: HTTP and the decoder both refuse more data than was announced.
         self.bytes_left -= data.len() as u64;

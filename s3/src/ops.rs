@@ -25,7 +25,7 @@ use crate::body::checksum::DeclaredDigests;
 use crate::body::{BodyReader, RawBody};
 use crate::http::answer::Answer;
 use crate::http::error::{Error, Kind, Result, is_missing};
-use crate::http::limits::{MemoryBudget, MemoryPermit};
+use crate::http::limits::{MemoryBudget, MemoryPermit, OWN_BYTES};
 use crate::http::request::{Head, Target};
 use client::objects::{Bucket, Object, S3Key};
 use futures::FutureExt;
@@ -141,10 +141,15 @@ impl OpContext {
         if length > DOCUMENT_BYTES_MAX {
             return Err(Kind::EntityTooLarge.because("the XML of a request can have 8 MiB at most"));
         }
-        let memory = self.memory.reserve(2 * length).await?;
-        let mut reader = BodyReader::new(body, &self.payload, length, expected, None);
-        let mut document = Vec::with_capacity(length as usize);
+        let mut reader = BodyReader::new(body, &self.payload, length, expected, None, &self.memory);
+        let mut document = vec![];
+        let mut memory = None;
         while let Some(data) = reader.next().await? {
+            // The parsed form takes as much again. A caller gets no memory for merely announcing a length.
+            if memory.is_none() && 2 * (document.len() + data.len()) as u64 > OWN_BYTES {
+                memory = Some(self.memory.reserve(2 * length).await);
+                document.reserve_exact(length as usize - document.len());
+            }
             document.extend_from_slice(&data);
         }
         reader.finish().await.map(|_| (document, memory))

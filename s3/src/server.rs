@@ -3,7 +3,7 @@
 use crate::GatewayState;
 use crate::dispatch::{self, Connection};
 use crate::http::connections::{Connections, IdleTracker};
-use crate::http::socket::TimeoutSocket;
+use crate::http::socket::{IDLE_TIMEOUT, TimeoutSocket};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -20,8 +20,6 @@ use tokio::time::timeout;
 const CONNECTIONS_MAX: usize = 4096;
 const HEADERS_MAX: usize = 256;
 const HEAD_BYTES_MAX: usize = 64 * 1024;
-/// A connection ends after this time without a byte, or without a complete head.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a shutdown waits for running requests.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);

@@ -40,8 +40,8 @@ pub fn start_gateway(cluster: &Cluster, runtime: &Runtime, client: &Client) -> (
     })
 }
 
-/// All that arrives for a request with a signed URL, until the connection ends.
-pub fn request(addr: SocketAddr, method: &str, path: &str, body: &str) -> String {
+/// Sends the head of a request with a signed URL. Each of the further `headers` ends its line.
+pub fn begin_request(addr: SocketAddr, method: &str, path: &str, length: usize, headers: &str) -> TcpStream {
     let expires = UNIX_EPOCH.elapsed().unwrap().as_secs() + 3600;
     let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, SECRET);
     let signature = hmac::sign(&key, format!("{method}\n\n\n{expires}\n{path}").as_bytes());
@@ -50,7 +50,14 @@ pub fn request(addr: SocketAddr, method: &str, path: &str, body: &str) -> String
     let head = format!("{method} {url} HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n");
     let mut stream = TcpStream::connect(addr).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    stream.write_all(format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes()).unwrap();
+    stream.write_all(format!("{head}{headers}Content-Length: {length}\r\n\r\n").as_bytes()).unwrap();
+    stream
+}
+
+/// All that arrives for a request with a signed URL, until the connection ends.
+pub fn request(addr: SocketAddr, method: &str, path: &str, body: &str) -> String {
+    let mut stream = begin_request(addr, method, path, body.len(), "");
+    stream.write_all(body.as_bytes()).unwrap();
     let mut answer = String::new();
     // A reset ends it, too.
     let _ = stream.read_to_string(&mut answer);

@@ -3,15 +3,19 @@
 //! Owners of S3 keys, users of presigned URLs or forms, and anonymous callers have separate pools, so one
 //! class cannot starve another. All three share the connections to the stores.
 //!
+//! Each request has `OWN_BYTES` for its body, and reserves the rest from its pool. No wait for that has a time
+//! limit, and the waits form no circle: an upload can go on without (`body::blocks`), and any other request
+//! reserves only once.
+//!
 //! Beyond the memory that is counted here, all streams of the gateway's client share 128 MiB for longer
 //! windows. A stream that gets none of that goes on without it.
 
 use crate::http::error::{Kind, Result};
 use common::ClientNumber;
+use common::limits::WRITE_BYTES_MAX;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 const REQUESTS_MAX: usize = 512;
@@ -21,18 +25,15 @@ const PUBLIC_REQUESTS_MAX: usize = 128;
 /// Extra permits, reserved for callers with at most `LIGHT_CALLER_REQUESTS` running.
 const SPARE_REQUESTS: usize = 128;
 const LIGHT_CALLER_REQUESTS: usize = 16;
-/// Memory for the data of all uploads in one pool.
-const POOL_MEMORY_KIB: usize = 1024 * 1024;
+/// The memory that a request uses without reserving it. The request limit bounds the sum.
+pub const OWN_BYTES: u64 = WRITE_BYTES_MAX as u64;
+/// Memory that the requests of one pool can reserve.
+const POOL_MEMORY_KIB: usize = 512 * 1024;
 /// The part of `POOL_MEMORY_KIB` that one caller can take.
 const CALLER_MEMORY_KIB: usize = POOL_MEMORY_KIB / 8 * 7;
-/// Maximum memory of one upload: its writes in flight, and the blocks that wait to be hashed.
-/// Further writes come from the shared 128 MiB.
+/// Maximum of one reservation: the largest document with its parsed form, or the reads and writes that a copy has
+/// in flight. Further ones come from the shared 128 MiB.
 const RESERVED_BYTES_MAX: u64 = 16 << 20;
-/// Smaller bodies reserve no memory, so they never wait behind large ones. The request limit bounds their
-/// total size.
-const RESERVED_BYTES_MIN: u64 = 128 << 10;
-/// How long an upload waits for memory. Clients wait for 30 s or longer.
-const MEMORY_WAIT_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Caller {
@@ -129,23 +130,14 @@ impl AdmissionPool {
 }
 
 impl MemoryBudget {
-    /// Reserves buffer memory for a body of `length` bytes, waiting if necessary.
-    pub async fn reserve(&self, length: u64) -> Result<Option<MemoryPermit>> {
-        if length < RESERVED_BYTES_MIN {
-            return Ok(None);
-        }
-        let kib = length.min(RESERVED_BYTES_MAX).div_ceil(1024) as u32;
+    /// Reserves memory, waiting if necessary.
+    pub async fn reserve(&self, bytes: u64) -> MemoryPermit {
+        let kib = bytes.min(RESERVED_BYTES_MAX).div_ceil(1024) as u32;
         // Acquire from the caller's share first, so that a caller who has exhausted it does not block the
         // pool's queue.
-        let both = async {
-            let share = self.caller_kib.clone().acquire_many_owned(kib).await.ok()?;
-            let pool = self.pool_kib.clone().acquire_many_owned(kib).await.ok()?;
-            Some(MemoryPermit { _of_caller: share, _of_pool: pool })
-        };
-        match tokio::time::timeout(MEMORY_WAIT_MAX, both).await {
-            Ok(Some(reserved)) => Ok(Some(reserved)),
-            _ => Err(Kind::SlowDown.because("other uploads use all memory of the gateway; try again")),
-        }
+        let share = self.caller_kib.clone().acquire_many_owned(kib).await.expect("never closed");
+        let pool = self.pool_kib.clone().acquire_many_owned(kib).await.expect("never closed");
+        MemoryPermit { _of_caller: share, _of_pool: pool }
     }
 }
 
@@ -154,7 +146,7 @@ mod tests {
     use super::*;
     use futures::FutureExt;
 
-    /// Takes all that a caller can get. Returns the numbers of its requests and large uploads, and their
+    /// Takes all that a caller can get. Returns the numbers of its requests and large copies, and their
     /// permits.
     fn take_all(limits: &RequestLimits, caller: Caller) -> ((usize, usize), impl Sized + use<>) {
         let reserve =
@@ -169,8 +161,8 @@ mod tests {
         for caller in [Caller::KeyOwner, Caller::Presigned] {
             let limits = RequestLimits::default();
             let (greedy, _held) = take_all(&limits, caller(ClientNumber(1)));
-            assert_eq!(greedy, (REQUESTS_MAX, 56));
-            assert_eq!(take_all(&limits, caller(ClientNumber(2))).0, (LIGHT_CALLER_REQUESTS, 8));
+            assert_eq!(greedy, (REQUESTS_MAX, 28));
+            assert_eq!(take_all(&limits, caller(ClientNumber(2))).0, (LIGHT_CALLER_REQUESTS, 4));
         }
     }
 
@@ -182,6 +174,6 @@ mod tests {
         });
         let held: Vec<_> = others.map(|caller| take_all(&limits, caller)).collect();
         assert_eq!(held.last().unwrap().0, (0, 0));
-        assert_eq!(take_all(&limits, Caller::KeyOwner(ClientNumber(1))).0, (REQUESTS_MAX, 56));
+        assert_eq!(take_all(&limits, Caller::KeyOwner(ClientNumber(1))).0, (REQUESTS_MAX, 28));
     }
 }

@@ -8,6 +8,7 @@ use super::{CONFLICT_ATTEMPTS_MAX, OpContext, contention_error};
 use crate::body::checksum::{Algorithm, FULL_OBJECT};
 use crate::body::hashing::{BodyHasher, Digests};
 use crate::http::error::{Error, Kind, Result};
+use crate::http::limits::OWN_BYTES;
 use crate::http::request::Target;
 use crate::http::time;
 use crate::http::xml::Xml;
@@ -181,9 +182,10 @@ async fn open_source(call: &OpContext, from: &Target, needs_data: bool) -> Resul
 
 async fn stage_range(call: &OpContext, source: &SourceObject, range: Range<u64>) -> Result<Option<Staged>> {
     let Some(reader) = source.reader.as_ref().filter(|_| !range.is_empty()) else { return Ok(None) };
-    let _memory = call.memory.reserve(range.end - range.start).await?;
+    let length = range.end - range.start;
+    let _memory = if length > OWN_BYTES { Some(call.memory.reserve(length).await) } else { None };
     let mut writer = call.bucket.writer(call.key().as_bytes());
-    writer.announce(range.end - range.start);
+    writer.announce(length);
     redact_error(call, writer.copy(reader, range).await).await?;
     redact_error(call, writer.finish().await).await.map(Some)
 }

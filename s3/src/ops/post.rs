@@ -5,6 +5,7 @@ use super::commit::ObjectCommit;
 use super::put::{
     BODY_BYTES_MAX, PRECHECK_BYTES_MIN, check_directory_key, check_size, publish, redact_error,
 };
+use crate::body::blocks::{BLOCK_BYTES, Blocks};
 use crate::body::checksum::{Algorithm, DeclaredDigests};
 use crate::body::hashing::{BodyHasher, Digests};
 use crate::http::answer::Answer;
@@ -14,7 +15,8 @@ use crate::http::xml::Xml;
 use crate::model::conditions::etag;
 use crate::model::metadata;
 use crate::web::form::{Fields, Form};
-use client::objects::Staged;
+use bytes::Bytes;
+use client::objects::{ObjectWriter, Staged};
 use hyper::StatusCode;
 use percent_encoding::utf8_percent_encode;
 use std::ops::RangeInclusive;
@@ -51,20 +53,28 @@ async fn receive(
     max_bytes: u64,
     expected: DeclaredDigests,
 ) -> Result<(Option<Staged>, Digests)> {
-    let _memory = call.memory.reserve(max_bytes).await?;
+    let mut blocks = (max_bytes >= BLOCK_BYTES as u64).then(|| Blocks::new(&call.memory));
     let mut hashing =
         BodyHasher::new(Algorithm::stored_crc(expected.algorithm), expected.algorithm, max_bytes);
     let mut writer = call.bucket.writer(call.key().as_bytes());
     let mut length = 0;
-    while let Some(data) = form.next().await? {
+    while let Some(mut data) = form.next().await? {
         length += data.len() as u64;
         check_size(length)?;
         if length > *lengths.end() {
             let message = format!("the policy of the form allows a file of at most {} bytes", lengths.end());
             return Err(Kind::EntityTooLarge.because(message));
         }
-        hashing.update(&data).await;
-        redact_error(call, writer.write(data).await).await?;
+        let Some(blocks) = &mut blocks else {
+            store(call, &mut hashing, &mut writer, data).await?;
+            continue;
+        };
+        while let Some(block) = blocks.fill(&mut data).await {
+            store(call, &mut hashing, &mut writer, block).await?;
+        }
+    }
+    if let Some(rest) = blocks.and_then(Blocks::into_rest) {
+        store(call, &mut hashing, &mut writer, rest).await?;
     }
     form.finish().await?;
     if length < *lengths.start() {
@@ -78,6 +88,16 @@ async fn receive(
         return Ok((None, digests));
     }
     Ok((Some(redact_error(call, writer.finish().await).await?), digests))
+}
+
+async fn store(
+    call: &OpContext,
+    hashing: &mut BodyHasher,
+    writer: &mut ObjectWriter,
+    data: Bytes,
+) -> Result<()> {
+    hashing.update(&data).await;
+    redact_error(call, writer.write(data).await).await
 }
 
 /// The answer that the form asks for.

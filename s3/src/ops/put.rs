@@ -72,8 +72,7 @@ async fn receive(
     expected: DeclaredDigests,
     wanted: Option<Algorithm>,
 ) -> Result<(Option<Staged>, Digests)> {
-    let _memory = call.memory.reserve(length).await?;
-    let mut reader = BodyReader::new(body, &call.payload, length, expected, wanted);
+    let mut reader = BodyReader::new(body, &call.payload, length, expected, wanted, &call.memory);
     if length == 0 {
         return Ok((None, reader.finish().await?));
     }

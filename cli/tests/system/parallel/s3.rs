@@ -1,8 +1,10 @@
-//! Long streams from stores on the same host, as a gateway reads large objects.
+//! Large objects: their long streams from stores on the same host, and many uploads at once.
 
 use crate::HANG;
+use crate::support::gateway::{begin_request, request, start_gateway};
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, within};
+use std::io::{Read, Write};
 
 const MIB: usize = 1 << 20;
 
@@ -37,4 +39,24 @@ fn batches_of_direct_reads_return_the_latest_data_from_the_disk_and_from_the_cac
             .unwrap();
         assert!(read(0) == data, "after a write to {changed:?}");
     }
+}
+
+#[test]
+fn slow_uploads_keep_no_other_upload_waiting() {
+    let c = TestCluster::start(1, 3);
+    let (_gateway, addr) = start_gateway(&c.cluster, &c.runtime, &c.client);
+    c.ok(&["mkdir", "/b"]);
+    let begin_slow_upload = |n: usize| {
+        let mut upload = begin_request(addr, "PUT", &format!("/b/{n}"), 16 * MIB, "Expect: 100-continue\r\n");
+        let mut status = [0; 12];
+        upload.read_exact(&mut status).unwrap();
+        assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 100", "upload {n}");
+        upload.write_all(b"the first bytes").unwrap();
+        upload
+    };
+    let _slow: Vec<_> = (0..70).map(begin_slow_upload).collect();
+
+    let data = "abc".repeat(MIB + 1);
+    assert!(request(addr, "PUT", "/b/quick", &data).starts_with("HTTP/1.1 200"));
+    assert!(request(addr, "GET", "/b/quick", "").ends_with(&data));
 }
