@@ -41,6 +41,8 @@ fn main() -> ExitCode {
                 // Ignore errors: the log may belong to another user, or be gone.
                 let _ = support::background::remove_empty_log();
             }
+            // If this fails, the end of the process closes it.
+            let _ = support::output::close_standard_output();
             ExitCode::SUCCESS
         }
         Err(error) if error.is::<support::failures::AlreadyPrinted>() => ExitCode::FAILURE,

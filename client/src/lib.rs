@@ -69,6 +69,8 @@ pub use support::error::Error;
 #[doc(hidden)]
 pub use admin::probe::Probe;
 #[doc(hidden)]
+pub use chunk::direct_read::disk::{DiskRead, LocalDisk};
+#[doc(hidden)]
 pub use chunk::direct_read::{LARGE_BYTES, LocalRead, LocalRead as Here, Uncached};
 #[doc(hidden)]
 pub use chunk::{RepeatedRequests, control::ReplicaView, early_read::EarlyRead};

@@ -96,14 +96,14 @@ impl Dispatcher {
         admission: Arc<Admission>,
         identity: MountIdentity,
         options: &Options,
-    ) -> io::Result<Dispatcher> {
+    ) -> Dispatcher {
         let view = mount.view().clone();
-        let reads = ReadDispatcher::new(mount.clone())?;
+        let reads = ReadDispatcher::new(mount.clone());
         let requests = options.metrics.clone();
         let settings = FuseSettings::new(options);
         let runtime = Handle::current();
         let interrupts = Arc::default();
-        Ok(Dispatcher {
+        Dispatcher {
             mount,
             view,
             runtime,
@@ -114,7 +114,7 @@ impl Dispatcher {
             interrupts,
             admission,
             callers: Callers::new(options.nfs),
-        })
+        }
     }
 
     fn entry_name(&self, parent: INodeNo, name: &OsStr) -> EntryName {

@@ -160,7 +160,7 @@ impl Worker {
         );
         let mount = Arc::new(mount.await?);
         let admission = Admission::new(self.journal.clone());
-        let dispatcher = Dispatcher::new(mount.clone(), admission.clone(), origin.identity.clone(), options)?;
+        let dispatcher = Dispatcher::new(mount.clone(), admission.clone(), origin.identity.clone(), options);
 
         let (session, new_mount) = match &self.device {
             Some(device) => {

@@ -53,6 +53,11 @@ impl HardDisk {
         self.ask("count")
     }
 
+    /// Turns this into a fast disk, which can still hang.
+    pub fn remove_delays(&self) -> anyhow::Result<()> {
+        self.ask("fast").map(|_| ())
+    }
+
     /// Makes the disk complete no further read, write or flush, or lets it go on.
     pub(crate) fn set_hung(&self, is_hung: bool) -> anyhow::Result<()> {
         self.ask(if is_hung { "hang" } else { "resume" }).map(|_| ())

@@ -19,6 +19,13 @@ pub fn print_line(line: std::fmt::Arguments) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
+/// Lets the reader of the standard output see its end. The kernel does so only when all threads have ended, and
+/// one can be left at a local disk that hangs.
+pub fn close_standard_output() -> std::io::Result<()> {
+    std::io::stdout().flush()?;
+    Ok(nix::unistd::dup2_stdout(std::fs::File::options().write(true).open("/dev/null")?)?)
+}
+
 /// Like `eprintln!`, but ignores errors.
 pub fn eprint_line(line: std::fmt::Arguments) {
     // In one write, so that lines of several processes do not mix.

@@ -94,8 +94,11 @@ impl MountedCluster {
     }
 
     pub fn of(spec: &Spec, args: &[&str]) -> MountedCluster {
-        let TestCluster { cluster, runtime, client, dir, permit } =
-            TestCluster::start_by(&cairn(), spec.clone());
+        MountedCluster::of_running(TestCluster::start_by(&cairn(), spec.clone()), args)
+    }
+
+    pub fn of_running(running: TestCluster, args: &[&str]) -> MountedCluster {
+        let TestCluster { cluster, runtime, client, dir, permit } = running;
         let point = dir.path().join("mnt");
         let process = mount(&cluster, &point, args);
         Mounted { point, process, cluster, client, runtime, _dir: dir, _permit: Some(permit) }

@@ -4,6 +4,7 @@
 
 pub mod conn_choice;
 pub mod degraded;
+pub mod disk_reads;
 pub mod file_view;
 mod hedge;
 mod in_flight_limit;

@@ -148,7 +148,7 @@ impl Batch {
             self.locate_next_run();
         }
         if !self.was_cached.load(Ordering::Relaxed) {
-            return common_net::task::spawn_blocking(move || self.read_blocking()).await.ok()?;
+            return self.on_disk_thread(Batch::read_blocking).await;
         }
 
         for _ in 0..BUDGET_PER_BATCH {
@@ -158,10 +158,16 @@ impl Batch {
         match self.read_if_cached(&mut buffer) {
             LocalRead::Read(_) => Some(buffer),
             LocalRead::Waits => {
-                common_net::task::spawn_blocking(move || self.read_into_cache(buffer)).await.ok()?
+                drop(buffer);
+                self.on_disk_thread(|batch| batch.read_into_cache(BatchBuffer::from_pool())).await
             }
             LocalRead::Not => None,
         }
+    }
+
+    async fn on_disk_thread(self, read: fn(&Batch) -> Option<BatchBuffer>) -> Option<BatchBuffer> {
+        let disk = self.io.local_stores.disk_at(self.chunk().config.handle, self.range.offset)?;
+        disk.run(move || read(&self)).await
     }
 
     /// Asks for the location of the next run in advance, since its store may have to load checksums first.

@@ -5,6 +5,10 @@
 //! chunk's validity token. Then it checks that the store's process is alive, because the masters may replace
 //! a dead store before its lease is over. So all of this was true when the client looked at the lease. The
 //! client also verifies the checksums. If any check fails, it reads over the network instead.
+//!
+//! No read begins at a store whose disk has stalled, or whose lease is over.
+
+pub(crate) mod disk;
 
 use crate::chunk::segment_files::SegmentFiles;
 use crate::support::boot_time::boot_time;
@@ -15,6 +19,7 @@ use common::wire::local::{
     FileRequest, FileTicket, HEAD_BYTES, Head, SLOT_BYTES, slot_at, slot_of, socket_name,
 };
 use common::{ChunkHandle, ClusterId, SessionId, StoreId};
+use disk::LocalDisk;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
@@ -38,6 +43,9 @@ const LOCATE_STATES_MAX: usize = 8192;
 /// Pauses before another local connection attempt: to a store on another host, and after a disconnect.
 const REMOTE_STORE_PAUSE: Duration = Duration::from_secs(5);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
+/// How long a store counts as remote after its disk was found stalled. This bounds the share of reads that a disk
+/// with frequent stalls carries out in vain.
+const STALL_PAUSE: Duration = Duration::from_secs(1);
 /// Bounds of the backoff after a store could not locate a range. Small writes stay in the store's log for a
 /// long time, and data in the log cannot be located.
 const LOCATE_BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -54,6 +62,8 @@ const BLOCK: u32 = BLOCK_BYTES as u32;
 
 pub(crate) struct LocalStores {
     stores: Mutex<HashMap<StoreId, Locality>>,
+    /// A disk outlasts the connections to its store, as the threads that hang at it do.
+    disks: Mutex<HashMap<StoreId, Arc<LocalDisk>>>,
     located_ranges: RwLock<LocatedRanges>,
     locate_states: Mutex<HashMap<(ChunkHandle, u32), LocateState>>,
     locate_locks: [tokio::sync::Mutex<()>; LOCATE_LOCKS],
@@ -64,6 +74,7 @@ impl Default for LocalStores {
     fn default() -> LocalStores {
         LocalStores {
             stores: Mutex::default(),
+            disks: Mutex::default(),
             located_ranges: RwLock::default(),
             locate_states: Mutex::default(),
             locate_locks: std::array::from_fn(|_| tokio::sync::Mutex::default()),
@@ -84,7 +95,10 @@ pub(crate) struct LocalStore {
     cluster: ClusterId,
     /// Authorises requests for file descriptors, in a cluster with certificates.
     ticket: Option<FileTicket>,
+    disk: Arc<LocalDisk>,
     validity_table: File,
+    /// The end of the lease when the validity table was last read, in nanoseconds of `boot_time`.
+    known_lease_end: AtomicU64,
     /// A connection that carries no data. Its EOF shows that the store's process has ended.
     liveness_socket: UnixStream,
     segments: SegmentFiles,
@@ -221,6 +235,7 @@ impl LocalStore {
         cluster: ClusterId,
         id: StoreId,
         ticket: Option<FileTicket>,
+        disk: Arc<LocalDisk>,
     ) -> io::Result<(LocalStore, oneshot::Receiver<()>)> {
         let (validity_table, liveness_socket) =
             request_descriptor(cluster, id, FileRequest::ValidityTable, ticket)?;
@@ -230,7 +245,9 @@ impl LocalStore {
             id,
             cluster,
             ticket,
+            disk,
             validity_table,
+            known_lease_end: AtomicU64::new(0),
             liveness_socket,
             segments: SegmentFiles::default(),
             unbuffered_segments: SegmentFiles::default(),
@@ -297,17 +314,34 @@ impl LocalStore {
         read_file(&file, out, at, uncached)
     }
 
+    /// Whether a read is worth beginning. This needs a system call only once for each lease period, and so does not
+    /// replace `is_valid`.
+    fn seems_in_service(&self) -> bool {
+        let now = boot_time();
+        if now.0 < self.known_lease_end.load(Ordering::Relaxed) {
+            return true;
+        }
+        let Some(head) = self.head() else { return false };
+        self.known_lease_end.store(head.until.0, Ordering::Relaxed);
+        now < head.until
+    }
+
+    fn head(&self) -> Option<Head> {
+        let mut head = [0; HEAD_BYTES];
+        self.validity_table.read_exact_at(&mut head, 0).ok()?;
+        Head::decode(&head)
+    }
+
     /// Whether the lease was valid just now, and the chunk's slot has shown the token since then.
     fn is_valid(&self, window: &LocatedRange) -> bool {
-        let mut head = [0; HEAD_BYTES];
         let mut slot = [0; SLOT_BYTES];
         // The data, the lease and the slot must be read in this order. On aarch64, a system call does not
         // ensure that.
         std::sync::atomic::fence(Ordering::Acquire);
-        let Ok(()) = self.validity_table.read_exact_at(&mut head, 0) else { return false };
+        let head = self.head();
         std::sync::atomic::fence(Ordering::Acquire);
         let holds = |head: Head| head.session == window.session && boot_time() < head.until;
-        Head::decode(&head).is_some_and(holds)
+        head.is_some_and(holds)
             && self.validity_table.read_exact_at(&mut slot, slot_at(slot_of(window.handle))).is_ok()
             && u64::from_le_bytes(slot) == window.validity_token
     }
@@ -397,7 +431,7 @@ impl LocalStores {
     /// so later callers in all processes get `false` until it is evicted. May block.
     pub fn mark_first_read(&self, handle: ChunkHandle, offset: u64) -> bool {
         let Ok(from) = u32::try_from(offset) else { return false };
-        let Some(window) = self.located_range(handle, from, 1) else { return false };
+        let Some(window) = self.usable_range(handle, from, 1) else { return false };
         let Some(SegmentPosition { segment, offset: at }) = window.position_of(from) else { return false };
         let Ok(file) = window.store.segment(segment, Uncached::Wait) else {
             // The read itself must not wait for this store a second time.
@@ -422,8 +456,10 @@ impl LocalStores {
                 (u64::from(LOCATED_BYTES_MAX) - at % u64::from(LOCATED_BYTES_MAX)).min(rest.len() as u64);
             let (part, later) = rest.split_at_mut(len as usize);
             let Ok(from) = u32::try_from(at) else { return LocalRead::Not };
-            let Some(window) = self.located_range(handle, from, part.len()) else { return LocalRead::Not };
+            let Some(window) = self.usable_range(handle, from, part.len()) else { return LocalRead::Not };
 
+            let access =
+                if window.store.disk.is_foreign() { Access::Buffered(Uncached::Leave) } else { access };
             let read = window.read(from, part, access);
             if matches!(read, Err(DirectReadError::WouldBlock)) {
                 return LocalRead::Waits;
@@ -433,7 +469,7 @@ impl LocalStores {
                 return LocalRead::Not;
             }
             if !window.store.is_alive() {
-                self.disconnect(&window.store);
+                self.disconnect(&window.store, RECONNECT_PAUSE);
                 return LocalRead::Not;
             }
             if read.is_err() {
@@ -475,6 +511,34 @@ impl LocalStores {
         let windows = self.located_ranges.read().expect("never poisoned");
         let (_, window) = windows.by_start.range((handle, 0)..=(handle, from)).next_back()?;
         window.covers(from, len).then(|| window.clone())
+    }
+
+    /// Like `located_range`, but forgets a range at which a read might hang.
+    fn usable_range(&self, handle: ChunkHandle, from: u32, len: usize) -> Option<Arc<LocatedRange>> {
+        let window = self.located_range(handle, from, len)?;
+        if window.store.disk.is_stalled() {
+            self.disconnect(&window.store, STALL_PAUSE);
+            return None;
+        }
+        if !window.store.seems_in_service() {
+            self.evict_ranges(&window);
+            return None;
+        }
+        Some(window)
+    }
+
+    /// The disk whose threads read at a located offset.
+    pub fn disk_at(&self, handle: ChunkHandle, offset: u64) -> Option<Arc<LocalDisk>> {
+        Some(self.usable_range(handle, offset.try_into().ok()?, 1)?.store.disk.clone())
+    }
+
+    fn disk_of(&self, store: StoreId) -> Arc<LocalDisk> {
+        self.disks
+            .lock()
+            .expect("never poisoned")
+            .entry(store)
+            .or_insert_with(|| LocalDisk::new(store))
+            .clone()
     }
 
     /// The offset for a `Locate` request that covers this read, or `None` if none should be sent now.
@@ -525,7 +589,7 @@ impl LocalStores {
         drop(windows);
         // The store may have died since it answered, and the task that watches it may have ended.
         if !store.is_alive() {
-            self.disconnect(&store);
+            self.disconnect(&store, RECONNECT_PAUSE);
         }
     }
 
@@ -544,10 +608,10 @@ impl LocalStores {
         self.locate_states.lock().expect("never poisoned").remove(&(window.handle, begin));
     }
 
-    fn disconnect(&self, store: &Arc<LocalStore>) {
+    fn disconnect(&self, store: &Arc<LocalStore>, pause: Duration) {
         let mut stores = self.stores.lock().expect("never poisoned");
         if matches!(stores.get(&store.id), Some(Locality::Local(known)) if Arc::ptr_eq(known, store)) {
-            stores.insert(store.id, Locality::RemoteUntil(Instant::now() + RECONNECT_PAUSE));
+            stores.insert(store.id, Locality::RemoteUntil(Instant::now() + pause));
         }
         drop(stores);
         let mut windows = self.located_ranges.write().expect("never poisoned");
@@ -627,7 +691,7 @@ impl LocalStores {
             }
         }
 
-        match LocalStore::connect(cluster, id, ticket) {
+        match LocalStore::connect(cluster, id, ticket, self.disk_of(id)) {
             Ok((store, dropped)) => {
                 let store = Arc::new(store);
                 stores().insert(id, Locality::Local(store.clone()));
@@ -664,7 +728,7 @@ impl LocalStores {
                 _ = dropped => return,
             }
             if let (Some(local), Some(store)) = (local.upgrade(), store.upgrade()) {
-                local.disconnect(&store);
+                local.disconnect(&store, RECONNECT_PAUSE);
             }
         });
     }

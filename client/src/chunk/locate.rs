@@ -4,9 +4,10 @@
 use super::ChunkIo;
 use crate::chunk::connections::ConnClass;
 use crate::chunk::control::STAT_TIMEOUT;
+use crate::chunk::direct_read::disk::LocalDisk;
 use crate::chunk::direct_read::{LocalRead, LocatedRange, Uncached};
 use bytes::Bytes;
-use client_core::Layout;
+use client_core::{ChunkRange, Layout};
 use common::limits::LOCATED_BYTES_MAX;
 use common::wire::ChunkConfig;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
@@ -14,6 +15,10 @@ use common::wire::local::FileTicket;
 use common::{ChunkHandle, Code, StoreId};
 use common_net::Buffer;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a read waits for a location, for which a store may need its disk. A later answer serves later reads.
+const LOCATION_WAIT_MAX: Duration = Duration::from_millis(100);
 
 impl ChunkIo {
     /// Reads a range from the disks of stores on this host, on the calling thread: all of it, or nothing.
@@ -41,6 +46,14 @@ impl ChunkIo {
             }
         }
         LocalRead::Read(len)
+    }
+
+    /// The local disk that has the first data of a range, if that is located.
+    pub fn local_disk(&self, layout: &Layout, offset: u64, len: u64) -> Option<Arc<LocalDisk>> {
+        let disk = |span: ChunkRange| {
+            self.local_stores.disk_at(layout.chunks()[span.chunk].config.handle, span.offset)
+        };
+        layout.spans(offset, len, u64::MAX).into_iter().find_map(disk)
     }
 
     /// Whether a range of a file can be read from local disks. Requests any missing disk locations.
@@ -103,10 +116,11 @@ impl ChunkIo {
                 io.locate(&config, &order, from).await;
             }
         });
-        asked.await.is_ok() && local.is_located(handle, offset, len)
+        tokio::time::timeout(LOCATION_WAIT_MAX, asked).await.is_ok() && local.is_located(handle, offset, len)
     }
 
-    /// Reads a range from the disk of a local store; `None` unless that works for the whole range.
+    /// Reads a range from the disk of a local store; `None` unless that works for the whole range, and as soon as
+    /// the disk stalls.
     pub(super) async fn read_directly(
         self: &Arc<Self>,
         config: &ChunkConfig,
@@ -125,7 +139,7 @@ impl ChunkIo {
             let read = local.read(handle, offset, &mut out, Uncached::Wait);
             matches!(read, LocalRead::Read(_)).then(|| out.into())
         };
-        tokio::task::spawn_blocking(read).await.ok()?
+        self.local_stores.disk_at(handle, offset)?.run(read).await
     }
 
     /// Requests and caches the disk location of the range at `from`, from the first local store in `order`.
@@ -160,7 +174,12 @@ impl ChunkIo {
 
             let len = LOCATED_BYTES_MAX - from % LOCATED_BYTES_MAX;
             let msg = ClientChunk::Locate { handle, offset: from.into(), len };
-            let (reply, frame) = conn.call(&msg, config.epoch.0, vec![], STAT_TIMEOUT).await.ok()?;
+            let Ok((reply, frame)) = conn.call(&msg, config.epoch.0, vec![], STAT_TIMEOUT).await else {
+                // Otherwise the reads of each further range would wait for this store, too.
+                self.local_stores.mark_remote(id);
+                return None;
+            };
+
             // Other refusals concern only this range, or this moment.
             if matches!(&reply, ClientChunkReply::Refused(refusal) if refusal.code == Code::Unexpected) {
                 self.local_stores.on_direct_reads_refused(id);

@@ -9,6 +9,7 @@ mod sync;
 mod timer;
 mod write;
 
+use crate::chunk::direct_read::disk::LocalDisk;
 use crate::chunk::direct_read::{LocalRead, Uncached};
 use crate::file::appender::Appender;
 use crate::file::known_mtime::KnownMtime;
@@ -381,6 +382,13 @@ impl OpenFile {
         let Some(layout) = layout() else { return LocalRead::Not };
         let len = (layout.len() - offset).min(out.len() as u64) as usize;
         self.client.inner.io.read_spans_directly(&layout, offset, &mut out[..len], uncached)
+    }
+
+    /// The disk on whose threads `try_read` may wait for a range.
+    #[doc(hidden)]
+    pub fn local_disk(&self, offset: u64, len: u64) -> Option<Arc<LocalDisk>> {
+        let layout = self.state.try_lock().ok()?.layout.clone()?;
+        self.client.inner.io.local_disk(&layout, offset, len.min(layout.len().checked_sub(offset)?))
     }
 
     /// Whether a range can be read directly from local disks. Requests any missing disk locations.

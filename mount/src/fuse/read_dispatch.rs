@@ -8,15 +8,16 @@
 use crate::fuse::admission::RequestTicket;
 use crate::kernel::CallingProcess;
 use crate::operations::Mount;
-use client::{LARGE_BYTES, LocalRead, Uncached, begin};
+use client::{DiskRead, LARGE_BYTES, LocalRead, Uncached, begin};
 use common::FileId;
 use fuser::ReplyData;
+use parking_lot::Mutex;
 use std::cell::RefCell;
-use std::io::{self, IoSlice};
+use std::io::IoSlice;
 use std::sync::Arc;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::Handle;
 
-/// Maximum of simultaneous reads from local disks. Further reads wait for one of them.
+/// Maximum of simultaneous reads from one local disk. Further reads wait for one of them.
 const READER_THREADS_MAX: usize = 16;
 /// Larger reads, in bytes, are never answered on the thread that took the request: to copy the data takes
 /// longer than to wake another thread, even if it is in memory.
@@ -37,6 +38,10 @@ impl PendingReply {
     pub fn new(reply: ReplyData, ticket: RequestTicket) -> PendingReply {
         PendingReply { to_kernel: reply, _ticket: ticket }
     }
+
+    fn send(self, data: &[u8]) {
+        self.to_kernel.data(data);
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -51,66 +56,43 @@ pub struct ReadRequest {
 pub struct ReadDispatcher {
     mount: Arc<Mount>,
     runtime: Handle,
-    /// Threads that may wait for a disk. They have a runtime of their own, since other blocking tasks of a
-    /// mount (`KernelView::notify_kernel`) can wait for reads: in a common pool, they could occupy all
-    /// threads that these reads need.
-    reader_pool: Option<Runtime>,
 }
 
 impl ReadDispatcher {
     /// Must be called within a tokio runtime, which then runs the reads from servers.
-    pub fn new(mount: Arc<Mount>) -> io::Result<Arc<ReadDispatcher>> {
-        let readers = Builder::new_current_thread()
-            .max_blocking_threads(READER_THREADS_MAX)
-            .thread_name("reader")
-            .build()?;
-        Ok(Arc::new(ReadDispatcher { mount, runtime: Handle::current(), reader_pool: Some(readers) }))
+    pub fn new(mount: Arc<Mount>) -> Arc<ReadDispatcher> {
+        Arc::new(ReadDispatcher { mount, runtime: Handle::current() })
     }
 
     /// Answers a read, on this thread if that needs neither a disk nor a server.
     pub fn answer(self: &Arc<ReadDispatcher>, wanted: ReadRequest, reply: PendingReply) {
-        let quick = if wanted.size > INLINE_BYTES_MAX {
-            Err((reply, LocalRead::Not))
-        } else {
-            self.read_local(wanted, Uncached::Leave, reply)
-        };
-        match quick {
-            Ok(()) => {}
-            Err((reply, LocalRead::Waits)) => self.clone().read_local_blocking(wanted, reply),
-            Err((reply, _)) => begin(&self.runtime, self.clone().locate_and_read(wanted, reply)),
+        if wanted.size > INLINE_BYTES_MAX {
+            return begin(&self.runtime, self.clone().locate_and_read(wanted, reply));
         }
+        self.read_local(wanted, Uncached::Leave, |read, out| match read {
+            LocalRead::Read(len) => reply.send(&out[..len]),
+            LocalRead::Waits => self.clone().read_local_blocking(wanted, reply),
+            LocalRead::Not => begin(&self.runtime, self.clone().locate_and_read(wanted, reply)),
+        });
     }
 
-    /// Answers from a local disk or its cache, on this thread. If that is impossible, returns the reply and
-    /// the reason.
-    fn read_local(
-        &self,
-        wanted: ReadRequest,
-        uncached: Uncached,
-        reply: PendingReply,
-    ) -> Result<(), (PendingReply, LocalRead)> {
+    /// Reads from a local disk or its cache, on this thread. `then` gets the outcome and the buffer.
+    fn read_local(&self, wanted: ReadRequest, uncached: Uncached, then: impl FnOnce(LocalRead, &[u8])) {
         BUFFER.with_borrow_mut(|buffer| {
             buffer.resize(buffer.len().max(wanted.size as usize), 0);
             let out = &mut buffer[..wanted.size as usize];
-            match self.mount.reader().read_local(wanted.id, wanted.offset, out, uncached) {
-                LocalRead::Read(len) => {
-                    reply.to_kernel.data(&out[..len]);
-                    Ok(())
-                }
-                missed => Err((reply, missed)),
-            }
-        })
+            then(self.mount.reader().read_local(wanted.id, wanted.offset, out, uncached), out);
+        });
     }
 
-    /// Answers on a thread that may wait for the disk.
+    /// Answers on a thread that may wait for the disk, or from servers if the disk stalls.
     fn read_local_blocking(self: Arc<ReadDispatcher>, wanted: ReadRequest, reply: PendingReply) {
-        let reads = self.clone();
-        self.reader_pool.as_ref().expect("dropped only with `ReadDispatcher`").spawn_blocking(move || {
-            if let Err((reply, _)) = reads.read_local(wanted, Uncached::Wait, reply) {
-                let runtime = reads.runtime.clone();
-                begin(&runtime, reads.read_remote(wanted, reply));
-            }
-        });
+        let disk = self.mount.reader().local_disk(wanted.id, wanted.offset, wanted.size);
+        let read = BlockingRead { reads: self, wanted, reply: Mutex::new(Some(reply)) };
+        match disk {
+            Some(disk) => disk.submit(Arc::new(read), READER_THREADS_MAX),
+            None => read.give_up(),
+        }
     }
 
     /// Asks a server where the data is on a local disk, and reads it there if possible. Otherwise servers
@@ -145,11 +127,31 @@ impl ReadDispatcher {
     }
 }
 
-impl Drop for ReadDispatcher {
-    fn drop(&mut self) {
-        // No program waits for these reads any more.
-        if let Some(readers) = self.reader_pool.take() {
-            readers.shutdown_background();
+struct BlockingRead {
+    reads: Arc<ReadDispatcher>,
+    wanted: ReadRequest,
+    reply: Mutex<Option<PendingReply>>,
+}
+
+impl BlockingRead {
+    fn take_reply(&self) -> Option<PendingReply> {
+        self.reply.lock().take()
+    }
+}
+
+impl DiskRead for BlockingRead {
+    fn run(&self) {
+        self.reads.read_local(self.wanted, Uncached::Wait, |read, out| {
+            let LocalRead::Read(len) = read else { return self.give_up() };
+            if let Some(reply) = self.take_reply() {
+                reply.send(&out[..len]);
+            }
+        });
+    }
+
+    fn give_up(&self) {
+        if let Some(reply) = self.take_reply() {
+            begin(&self.reads.runtime, self.reads.clone().read_remote(self.wanted, reply));
         }
     }
 }

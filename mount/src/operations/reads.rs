@@ -7,7 +7,7 @@ use crate::operations::Mount;
 use crate::pending::PendingChanges;
 use crate::view::KernelView;
 use bytes::Bytes;
-use client::{LocalRead, Uncached, boot_time};
+use client::{LocalDisk, LocalRead, Uncached, boot_time};
 use common::FileId;
 use std::sync::Arc;
 
@@ -35,6 +35,11 @@ impl Reader<'_> {
             },
             _ => LocalRead::Not,
         }
+    }
+
+    /// The disk on whose threads `read_local` may wait for a range.
+    pub fn local_disk(&self, id: FileId, offset: u64, len: u32) -> Option<Arc<LocalDisk>> {
+        self.handles.open_file(id).ok()?.local_disk(offset, len.into())
     }
 
     /// Whether a range can be located on a local disk. Asks a server if necessary.

@@ -54,6 +54,7 @@ pub(super) struct Mechanics<T> {
     free_at: Duration,
     has_unflushed_writes: bool,
     is_hung: bool,
+    has_delays: bool,
     counters: Counters,
 }
 
@@ -67,6 +68,7 @@ impl<T> Mechanics<T> {
             free_at: Duration::ZERO,
             has_unflushed_writes: false,
             is_hung: false,
+            has_delays: true,
             counters: Counters::default(),
         }
     }
@@ -79,6 +81,11 @@ impl<T> Mechanics<T> {
     pub fn set_hung(&mut self, now: Duration, is_hung: bool) {
         self.is_hung = is_hung;
         self.free_at = self.free_at.max(now);
+    }
+
+    /// Makes all further requests take no time.
+    pub fn remove_delays(&mut self) {
+        self.has_delays = false;
     }
 
     pub fn submit(&mut self, now: Duration, access: Access, token: T) {
@@ -97,7 +104,7 @@ impl<T> Mechanics<T> {
         }
 
         let request = self.flushes.pop_front().or_else(|| self.sweep.pop_front())?;
-        let time = self.perform(request.access);
+        let time = self.perform(request.access) * u32::from(self.has_delays);
         self.counters.busy_ns += time.as_nanos() as u64;
         self.free_at = self.free_at.max(request.arrived_at) + time;
         Some((request.token, self.free_at))

@@ -2,6 +2,8 @@
 //! than an acknowledged write: not if the server was killed and replaced at once, not if it is stopped and
 //! its lease has ended, and not if the data was overwritten a moment ago.
 
+mod hung_disk;
+
 use client::{Client, FileReader};
 use ops::cluster::{Cluster, Security, Spec, signal};
 use std::path::Path;

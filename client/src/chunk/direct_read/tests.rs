@@ -26,7 +26,9 @@ fn one_block(at: u32, blocks: u32) -> (LocatedRange, File, UnixStream) {
         id,
         cluster,
         ticket: None,
+        disk: LocalDisk::new(id),
         validity_table: board,
+        known_lease_end: AtomicU64::new(0),
         liveness_socket,
         segments: SegmentFiles::default(),
         unbuffered_segments: SegmentFiles::default(),
@@ -96,6 +98,19 @@ fn a_refusal_of_direct_reads_holds_for_all_chunks_of_the_store() {
     local.on_direct_reads_refused(StoreId(1));
     assert!(!local.is_located(ChunkHandle(1), 0, 1));
     assert!(local.are_all_remote(&[StoreId(1)]) && !local.are_all_remote(&[StoreId(2)]));
+}
+
+#[test]
+fn no_read_begins_at_a_store_without_a_lease() {
+    let (window, segment, _server) = one_block(4, 5);
+    window.store.liveness_socket.set_nonblocking(true).unwrap();
+    window.store.segments.insert(3, Arc::new(segment));
+    let local = LocalStores::default();
+    local.add_range(window);
+
+    let mut out = [9; BLOCK_BYTES];
+    assert_eq!(local.read(ChunkHandle(1), (4 * BLOCK).into(), &mut out, Uncached::Wait), LocalRead::Not);
+    assert!(out == [9; BLOCK_BYTES], "the segment was read");
 }
 
 /// Buffers are reused. Their old content must not be returned as data of the file.
