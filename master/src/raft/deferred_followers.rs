@@ -7,6 +7,7 @@
 //! slow disk or a dead follower delays a batch by at most `DEFERRED_FOR`. Safety does not depend on this,
 //! because an append may always be late.
 
+use super::LogId;
 use super::disk_watchdog::DiskWatchdog;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,11 @@ struct FollowerReplies {
     /// Appends in progress, and since when none of them was answered.
     in_flight: u32,
     waiting_since: Option<Instant>,
+    /// The last entry that the follower has flushed.
+    flushed: Option<LogId>,
+    /// The last entry that was sent but is not flushed, and since when `flushed` has stood still. Answers alone
+    /// prove nothing, since a follower answers heartbeats while its disk hangs.
+    unflushed: Option<(LogId, Instant)>,
 }
 
 impl FollowerReplies {
@@ -41,7 +47,8 @@ impl FollowerReplies {
 
     fn outstanding_for(&self, now: Instant) -> Duration {
         if self.connected {
-            self.waiting_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+            let since = self.waiting_since.into_iter().chain(self.unflushed.map(|(_, since)| since)).min();
+            since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
         } else {
             Duration::MAX
         }
@@ -123,6 +130,23 @@ impl Followers {
         answers.waiting_since.get_or_insert(now);
     }
 
+    /// Entries up to `last` are on their way to a follower.
+    pub fn on_entries_sent(&self, to: u64, last: LogId, now: Instant) {
+        let mut state = self.state.lock();
+        state.answers.entry(to).or_default().unflushed.get_or_insert((last, now)).0 = last;
+    }
+
+    /// A follower has confirmed that its log is durable up to this entry.
+    pub fn on_flushed(&self, by: u64, flushed: LogId, now: Instant) {
+        let mut state = self.state.lock();
+        let answers = state.answers.entry(by).or_default();
+        answers.unflushed.take_if(|(last, _)| *last <= flushed);
+        if Some(flushed) > answers.flushed {
+            answers.flushed = Some(flushed);
+            answers.unflushed = answers.unflushed.map(|(last, _)| (last, now));
+        }
+    }
+
     /// A follower has answered after this time, or never will.
     pub fn on_answered(&self, by: u64, after: Duration, now: Instant) {
         let mut state = self.state.lock();
@@ -177,6 +201,26 @@ mod tests {
             followers.on_sent(by, now);
             followers.on_answered(by, after, now);
         }
+    }
+
+    #[test]
+    fn a_follower_that_answers_only_heartbeats_is_slow() {
+        let entry = |index| LogId::new_term_index(1, index);
+        let followers = Followers::default();
+        let began = Instant::now();
+        vote(&followers, &[1, 2]);
+        followers.on_entries_sent(2, entry(7), began);
+        followers.on_entries_sent(2, entry(8), began);
+        followers.on_flushed(2, entry(7), began + 100 * MS);
+
+        let now = began + 500 * MS;
+        followers.on_connected(2);
+        answers(&followers, 2, Duration::ZERO, now);
+        followers.on_flushed(2, entry(7), now);
+        assert_eq!(followers.fastest(now), Some((2, 400 * MS)));
+
+        followers.on_flushed(2, entry(8), now);
+        assert_eq!(followers.fastest(now + 500 * MS), Some((2, Duration::ZERO)));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The only module that knows openraft: its types, configuration and start.
 
 mod append_reply;
+mod candidacy;
 pub(crate) mod checksummed;
 pub mod compaction;
 pub mod deferred_followers;

@@ -1,6 +1,7 @@
 //! Raft between masters, over framed connections. Calls are pipelined, and each has a deadline.
 
 use super::append_reply::AppendReply;
+use super::candidacy::Candidacy;
 use super::deferred_followers::{DEFERRED_ENTRIES_MAX, DEFERRED_FOR, Followers};
 use super::image::{Image, Images, IncomingImage};
 use super::peers::Peers;
@@ -12,6 +13,7 @@ use common::wire::frame::Kind;
 use common_net::{Conn, Frame, NetError, Reply, ReplyFuture};
 use futures::stream::{BoxStream, StreamExt};
 use futures::{FutureExt, Stream};
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
@@ -316,6 +318,9 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                     let last = request.last_log_id();
                     let payload = vec![to_bytes(&request).into()];
                     followers.on_sent(target, now);
+                    if let Some(entry) = request.entries.last() {
+                        followers.on_entries_sent(target, entry.log_id, now);
+                    }
                     // Check the connection only after the entries were chosen. On an error, openraft
                     // reconnects.
                     let answer = if peers.may_use(target, &conn) {
@@ -348,6 +353,9 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                     if accepts_leader(&response) {
                         acknowledged.record(target, term, since_boot);
                     }
+                    if let Ok(Some(flushed)) = response {
+                        followers.on_flushed(target, flushed, Instant::now());
+                    }
                     Ok(response)
                 }
             });
@@ -361,7 +369,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.call(RaftCall::Vote, &rpc, option.soft_ttl()).await
+        self.call(RaftCall::Vote, &Candidacy::from(rpc), option.soft_ttl()).await
     }
 
     async fn pre_vote(
@@ -369,7 +377,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.call(RaftCall::PreVote, &rpc, option.soft_ttl()).await
+        self.call(RaftCall::PreVote, &Candidacy::from(rpc), option.soft_ttl()).await
     }
 
     async fn full_snapshot(
@@ -481,11 +489,11 @@ pub fn handle(raft: &Raft, votes: bool, state: &mut InboundState, frame: Frame) 
         // A master that has just started does not vote yet, because it may have granted a lease before.
         RaftCall::Vote | RaftCall::PreVote if !votes => return Err(Code::Unavailable),
         RaftCall::Vote => {
-            let request = arguments(&frame)?;
+            let request = vote_request(&raft, &frame)?;
             answer(async move { raft.vote(request).await.or(Err(Code::Unavailable)) })
         }
         RaftCall::PreVote => {
-            let request = arguments(&frame)?;
+            let request = vote_request(&raft, &frame)?;
             answer(async move { raft.pre_vote(request).await.or(Err(Code::Unavailable)) })
         }
         RaftCall::Transfer => {
@@ -528,6 +536,11 @@ pub fn handle(raft: &Raft, votes: bool, state: &mut InboundState, frame: Frame) 
             })
         }
     })
+}
+
+fn vote_request(raft: &Raft, frame: &Frame) -> Result<VoteRequest<TypeConfig>, Code> {
+    let own = raft.server_metrics().borrow_watched().vote;
+    Ok(arguments::<Candidacy>(frame)?.into_request(own))
 }
 
 fn arguments<T: DeserializeOwned>(frame: &Frame) -> Result<T, Code> {
