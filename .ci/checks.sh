@@ -78,6 +78,26 @@ build_last_release() {
     rm -rf $source
 }
 
+# Installs the last commit as `cargo install --git` does, with the newest dependencies instead of those of the lock file,
+# and stores a file. Nothing is optimised. Cargo gets a clone, since it refuses a repository of another user.
+install_unlocked() {
+    local dir=$PWD/target/unlocked
+    rm -rf "$dir"
+    git init --quiet --bare --initial-branch main "$dir/source"
+    git -c safe.directory="$PWD" push --quiet "$dir/source" HEAD:refs/heads/main
+    RUSTFLAGS='-C opt-level=0' cargo install --debug --git "file://$dir/source" --root "$dir" --target-dir "$dir/target" cairn
+    PATH=$dir/bin:$PATH .ci/isolated bash -eo pipefail <<'END'
+cd "$TMPDIR"
+head -c 1M /dev/urandom > file
+cairn up --detach --segment-bytes 16MiB --log-segment-bytes 8MiB
+cairn put file /file
+cairn get /file - | cmp - file
+cairn down
+echo stored and verified
+END
+    rm -rf "$dir"
+}
+
 site() {
     conda_tool mdbook 0.5.2 --version
     conda_tool lychee 0.23.0 --version
@@ -99,7 +119,7 @@ advisories() {
 typed_python() {
     local bin=$tools/python/bin
     local folder folders=(ops/suites/{backups,kernels,upgrade,mount/{crash_order,databases,locked_files,refusals,restarts,safeguards}})
-    local peers=(bench/peers/{hard_disks,mirror,objects,trees,shared_tree}.py)
+    local peers=(bench/peers/{hard_disks,limited_links,mirror,objects,trees,shared_tree}.py)
     [ -x "$bin/pip" ] || python3 -m venv "$tools/python"
     "$bin/pip" install -q ruff==0.17.8 mypy==2.5.0
     "$bin/ruff" check "${folders[@]}" "${peers[@]}" .ci ops/{harness,kubernetes,suites/{mount/run.py,s3,sharing}} client/python

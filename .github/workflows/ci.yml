@@ -26,6 +26,7 @@ jobs:
           - upgrade objects mounts
           - kernels power-cuts nfs hard-disks
           - kubernetes
+          - overload install
     container:
       image: rust:1.95-bookworm
       # The tests mount file systems, and create loop devices and namespaces.

@@ -36,6 +36,7 @@ use common::StoreId;
 use common::wire::health::events::{Event, EventKind, EventQuery};
 use disk::servers::ServerDisks;
 pub use disk::{FileSystem, LoopDisk};
+use faults::overload::{self, Bottleneck};
 use faults::sick::{self, SickFault};
 use faults::{DrillKind, FaultContext, wait_until_repaired};
 use futures::future::LocalBoxFuture;
@@ -65,7 +66,7 @@ const fn drill(name: &'static str, kind: DrillKind, description: &'static str) -
 /// `nsenter` and `ip`; those that filter packets also need `nft`, and `wrong-clock` needs `cc`.
 /// Those with disks of their own need root, loop devices, `mkfs.ext4` and `xfs_io`; `disk-slow` also needs
 /// the block I/O controller of control groups version 1.
-/// `mount`, `files` and `crowd`, and all drills on hard disks, need root and `/dev/fuse`.
+/// `mount`, `files`, `crowd` and `write-burst`, and all drills on hard disks, need root and `/dev/fuse`.
 pub const DRILLS: &[Drill] = &[
     drill("leader-kill", DrillKind::LeaderKill, "kill -9 of the leading master"),
     drill("leader-pause", DrillKind::LeaderPause, "SIGSTOP of the leading master for 6 s"),
@@ -128,6 +129,11 @@ pub const DRILLS: &[Drill] = &[
         "kill -9 of a chunkserver on links of 40 Mbit/s that a writer keeps full; it copies what it missed",
     ),
     drill(
+        "full-links",
+        DrillKind::Overload(Bottleneck::Links),
+        "64 streams write and then read over links of 100 Mbit/s",
+    ),
+    drill(
         "bad-cable",
         DrillKind::BadCable,
         "a chunkserver's cable loses one packet in 20 each way, for 10 s",
@@ -181,6 +187,11 @@ pub const DRILLS: &[Drill] = &[
         "busy-disks",
         DrillKind::BusyDisks,
         "128 reads wait for each hard disk, beside synced writes, the scrub and a repair; then one hangs",
+    ),
+    drill(
+        "write-burst",
+        DrillKind::Overload(Bottleneck::Disks),
+        "64 streams write at once to disks of 25 MB/s",
     ),
     drill("store-lost", DrillKind::StoreLost, "a chunkserver is killed and never comes back"),
     drill(
@@ -261,7 +272,13 @@ impl Drill {
     /// Whether the drill needs a network namespace of its own.
     pub fn needs_network(&self) -> bool {
         self.is_partition()
-            || matches!(self.kind, DrillKind::BusyLinks | DrillKind::BadCable | DrillKind::Sick(_))
+            || matches!(
+                self.kind,
+                DrillKind::BusyLinks
+                    | DrillKind::BadCable
+                    | DrillKind::Sick(_)
+                    | DrillKind::Overload(Bottleneck::Links)
+            )
     }
 
     fn is_partition(&self) -> bool {
@@ -387,6 +404,7 @@ pub fn run<'a>(
                 DrillKind::Coded(fault) => coded::run(fault, setup, &mut outcome).await,
                 DrillKind::Sick(fault) => sick::run(fault, setup, &mut outcome).await,
                 DrillKind::BusyDisks => disk_faults::busy::run(setup, &mut outcome).await,
+                DrillKind::Overload(bottleneck) => overload::run(bottleneck, setup, &mut outcome).await,
                 DrillKind::AgedCluster => aged::run(setup, &mut outcome).await,
                 DrillKind::ServerAway => away::run(setup, &mut outcome).await,
                 DrillKind::Snapshots => snapshots::run(setup, &mut outcome).await,

@@ -63,6 +63,11 @@ impl HardDisk {
         self.ask(if is_hung { "hang" } else { "resume" }).map(|_| ())
     }
 
+    /// Makes the disk a small cloud volume, which does not seek, but carries little.
+    pub(crate) fn become_volume(&self) -> anyhow::Result<()> {
+        self.ask("volume").map(|_| ())
+    }
+
     fn ask(&self, command: &str) -> anyhow::Result<Counters> {
         let ended = || format!("the process of the hard disk {} has ended", self.file.display());
         let mut process = self.process.lock().expect("never poisoned");

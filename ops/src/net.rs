@@ -229,7 +229,8 @@ impl Drop for Net {
         let cables = self.hosts.iter().filter_map(|host| delete(&["link", "del", &veth_name(host)]));
         let hosts = self.hosts.iter().filter_map(|host| delete(&["netns", "del", host]));
         let bridges = self.bridges.iter().filter_map(|bridge| delete(&["link", "del", bridge]));
-        for error in cables.chain(hosts).chain(bridges) {
+        let trunk = self.bridges.contains(&FAR_BRIDGE).then(|| delete(&["link", "del", TRUNK[0]])).flatten();
+        for error in cables.chain(trunk).chain(hosts).chain(bridges) {
             tracing::warn!(%error, "a part of the drill's network stays until this process ends");
         }
     }

@@ -1,5 +1,6 @@
 //! Injects the faults of the drills.
 
+pub(super) mod overload;
 pub(super) mod sick;
 
 use super::coded::CodedFault;
@@ -11,6 +12,7 @@ use crate::timeline::{self, MarkKind};
 use anyhow::{Context, bail};
 use client::Client;
 use common::problem::ProblemCode;
+use overload::Bottleneck;
 use sick::SickFault;
 use std::time::{Duration, Instant};
 
@@ -41,6 +43,7 @@ pub(super) enum DrillKind {
     LeaderHang,
     SlowDisk,
     BusyDisks,
+    Overload(Bottleneck),
     ClientKill,
     StoreLost,
     FullDisk,

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// The time in which a byte passes the head: 250 MB/s.
 const BYTE_NS: u64 = 4;
+/// The time in which a volume transfers a byte: 25 MB/s.
+const VOLUME_BYTE_NS: u64 = 40;
 /// The time to reach another track. The distance does not count, since a small image stands for a large disk.
 const ARM_TIME: Duration = Duration::from_millis(4);
 const ROTATION_TIME: Duration = Duration::from_millis(8);
@@ -55,6 +57,7 @@ pub(super) struct Mechanics<T> {
     has_unflushed_writes: bool,
     is_hung: bool,
     has_delays: bool,
+    is_volume: bool,
     counters: Counters,
 }
 
@@ -69,6 +72,7 @@ impl<T> Mechanics<T> {
             has_unflushed_writes: false,
             is_hung: false,
             has_delays: true,
+            is_volume: false,
             counters: Counters::default(),
         }
     }
@@ -86,6 +90,11 @@ impl<T> Mechanics<T> {
     /// Makes all further requests take no time.
     pub fn remove_delays(&mut self) {
         self.has_delays = false;
+    }
+
+    /// From now on, the disk serves reads and writes in their order, and only their bytes take time.
+    pub fn become_volume(&mut self) {
+        self.is_volume = true;
     }
 
     pub fn submit(&mut self, now: Duration, access: Access, token: T) {
@@ -111,7 +120,7 @@ impl<T> Mechanics<T> {
     }
 
     fn plan_sweep(&mut self) {
-        let count = self.waiting.len().min(SWEEP_REQUESTS_MAX);
+        let count = self.waiting.len().min(if self.is_volume { 1 } else { SWEEP_REQUESTS_MAX });
         let head = self.head;
         self.sweep.extend(self.waiting.drain(..count));
         self.sweep.make_contiguous().sort_by_key(|request| match request.access {
@@ -136,12 +145,20 @@ impl<T> Mechanics<T> {
             }
             Access::Flush => {
                 self.counters.flushes += 1;
-                if std::mem::take(&mut self.has_unflushed_writes) { FLUSH_TIME } else { Duration::ZERO }
+                if std::mem::take(&mut self.has_unflushed_writes) && !self.is_volume {
+                    FLUSH_TIME
+                } else {
+                    Duration::ZERO
+                }
             }
         }
     }
 
     fn transfer(&mut self, offset: u64, bytes: u64) -> Duration {
+        if self.is_volume {
+            return Duration::from_nanos(bytes * VOLUME_BYTE_NS);
+        }
+
         // Of n sectors at random angles, the nearest is 1 / (n + 1) of a rotation away on average.
         let choices = (1 + self.sweep.len() + self.waiting.len()).min(SWEEP_REQUESTS_MAX) as u32;
         let seek = ARM_TIME + ROTATION_TIME / (choices + 1);

@@ -22,7 +22,7 @@ const ATTRIBUTES_TIME: Duration = Duration::from_secs(3600);
 
 /// Shows `image` as the new file `file`, with the speed of a hard disk, until the standard input ends.
 ///
-/// Each line of the input is `hang`, `resume`, `fast` or `count`, and is answered with a line of counters in JSON.
+/// Each line of the input is `hang`, `resume`, `fast`, `volume` or `count`, and gets the counters in JSON.
 pub fn serve(image: &Path, file: &Path) -> anyhow::Result<()> {
     let opened = File::options().read(true).write(true).open(image);
     let image = opened.with_context(|| format!("open {}", image.display()))?;
@@ -67,8 +67,13 @@ impl Drive {
                 "hang" => self.mechanics().set_hung(self.started.elapsed(), true),
                 "resume" => self.mechanics().set_hung(self.started.elapsed(), false),
                 "fast" => self.mechanics().remove_delays(),
+                "volume" => self.mechanics().become_volume(),
                 "count" => {}
-                other => bail!("a hard disk has no command {other:?}; there are: hang, resume, fast, count"),
+                other => {
+                    bail!(
+                        "a hard disk has no command {other:?}; there are: hang, resume, fast, volume, count"
+                    )
+                }
             }
             self.has_work.notify_one();
             let counters = self.mechanics().counters();
