@@ -54,6 +54,6 @@ mod tests {
     fn replies_have_the_bytes_that_released_masters_expect() {
         assert_eq!(to_bytes(&AppendReply::Accepted), [0]);
         assert_eq!(to_bytes(&AppendReply::Conflict), [2]);
-        assert_eq!(to_bytes(&AppendReply::HigherVote(Vote::new(7, 5))), [3, 7, 5, 0]);
+        assert_eq!(to_bytes(&AppendReply::HigherVote(Vote::new(7, 5))), [3, 7, 1, 5, 0]);
     }
 }

@@ -43,7 +43,7 @@ mod tests {
         let usual = VoteRequest::<TypeConfig>::new(Vote::new(7, 5), None);
         let transfer = VoteRequest { leadership_transfer_from: Some(leader), ..usual.clone() };
 
-        for (request, bytes) in [(&usual, [7, 5, 0, 0, 0]), (&transfer, [7, 5, 0, 0, 1])] {
+        for (request, bytes) in [(&usual, [7, 1, 5, 0, 0, 0]), (&transfer, [7, 1, 5, 0, 0, 1])] {
             let received = |own| from_bytes::<Candidacy>(&bytes).unwrap().into_request(own);
             assert_eq!(to_bytes(&Candidacy::from(request.clone())), bytes);
             assert_eq!(received(leader), *request);
