@@ -363,6 +363,7 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
     shard.feed(Input::Registered { session, next_chunk });
     shard.feed(Input::BeginInventories);
     shard.feed(Input::BeginProbes);
+    shard.feed(Input::BeginFlowControl);
     while let Some(message) = inbox.recv().await {
         match message {
             ToShard::Registered(_, _, session, next_chunk) => {
@@ -547,6 +548,16 @@ impl Shard {
                         self.record_slow_request(began);
                     }
                     queue.push(self.frame(request, &msg, len), data);
+                }
+            }
+            Output::Working { conn, requests } => {
+                if let Some(queue) = self.conns.borrow().get(&conn) {
+                    queue.push(self.frame(0, &ClientChunkReply::Working { requests }, 0), vec![]);
+                }
+            }
+            Output::ReadOn(conn) => {
+                if let Some(queue) = self.conns.borrow().get(&conn) {
+                    queue.wake_reader();
                 }
             }
             Output::Peer { to, msg, data } => {

@@ -14,10 +14,13 @@ pub(crate) mod direct_read;
 pub(crate) mod early_read;
 mod failover;
 pub(crate) mod locate;
+mod open_writes;
+mod push;
 pub(crate) mod read;
 mod read_window;
 mod segment_files;
 pub(crate) mod stream_memory;
+mod windows;
 pub(crate) mod write;
 pub(crate) mod writer_ids;
 
@@ -25,14 +28,14 @@ use crate::masters::store_table::StoreTableCopy;
 use crate::masters::{Masters, unpack};
 use crate::{Config, Result};
 use client_core::replica_choice::RunChoices;
-use client_core::{HedgeBudget, HedgeDelay, RetryAction, SpareWindow, Timeout, retry_action};
+use client_core::{HedgeBudget, HedgeDelay, RetryAction, SpareWindow, retry_action};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply, LimitedRequest};
 use common::wire::client_master::MasterRequest;
 use common::wire::{ChunkConfig, StoreInfo};
 use common::{ChunkHandle, Code, Refusal, StoreId};
-use common_net::{Conn, Frame, NetError, Patience, Payload, Progress};
+use common_net::{Awaited, Conn, NetError, Patience, Payload};
 use configs::SharedConfigs;
-use connections::{ConnClass, StoreConns, is_far};
+use connections::{ConnClass, StoreConns};
 use degraded::DegradedReads;
 use direct_read::LocalStores;
 use futures::FutureExt;
@@ -41,12 +44,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use stream_memory::StreamMemory;
-use tokio::sync::oneshot;
-use write::PUSH_STALL_MS;
+use windows::StoreWindows;
 use writer_ids::WriterIdentity;
 
 /// Time limit for asking the masters whether a store has another address.
 const ADDRESS_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
+/// A transfer fails if the store has it, and for this time answers only others. The limit is long, since the
+/// answer can be queued behind their data.
+const PASSED_OVER_MAX: Duration = Duration::from_secs(10);
 /// Pause between retries while no server is available or has free space.
 pub(crate) const NO_SPACE_PAUSE: Duration = Duration::from_millis(100);
 
@@ -120,8 +125,7 @@ pub(crate) struct ChunkIo {
     hedge_budget: Mutex<HedgeBudget>,
     retries: AtomicU64,
     hedged_reads: AtomicU64,
-    /// Timeout for sending data along a chain of stores.
-    push_timeout: Mutex<Timeout>,
+    windows: StoreWindows,
     local_stores: Arc<LocalStores>,
     /// The callback of `Client::look_before_sending`.
     before_sending: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -146,7 +150,7 @@ impl ChunkIo {
             hedge_budget: Mutex::default(),
             retries: AtomicU64::new(0),
             hedged_reads: AtomicU64::new(0),
-            push_timeout: Mutex::new(Timeout::new(PUSH_STALL_MS)),
+            windows: StoreWindows::default(),
             local_stores: Arc::default(),
             before_sending: OnceLock::new(),
         }
@@ -218,17 +222,7 @@ impl ChunkIo {
         stores
     }
 
-    /// The timeouts for a transfer: `near` on a local network, else up to the deadline while data moves.
-    fn timeouts_for(&self, conn: &Conn, near: Patience) -> Patience {
-        if is_far(conn.round_trip()) {
-            Patience { most: near.most.max(self.config.deadline), ..near }
-        } else {
-            near
-        }
-    }
-
-    /// Sends a request about a chunk to one of its stores, with the capability for it if there is one. The
-    /// arrival of the answer counts as `progress`, even if the caller has given up by then.
+    /// Sends a request about a chunk to one of its stores, with the capability for it if there is one.
     async fn send_to_store(
         &self,
         conn: &Conn,
@@ -236,20 +230,20 @@ impl ChunkIo {
         store: StoreId,
         request: ClientChunk,
         payload: Payload,
-        progress: Option<Progress>,
-    ) -> std::result::Result<oneshot::Receiver<Frame>, NetError> {
+    ) -> std::result::Result<Awaited, NetError> {
         let epoch = config.epoch.0;
         self.masters.counts().add_to_store(&request);
         match self.masters.capabilities().get(config.handle, store) {
             Some(capability) => {
                 let request = LimitedRequest { capability, request };
-                conn.send_with_progress(&request, epoch, payload, progress).await
+                conn.send_awaited(&request, epoch, payload).await
             }
-            None => conn.send_with_progress(&request, epoch, payload, progress).await,
+            None => conn.send_awaited(&request, epoch, payload).await,
         }
     }
 
-    /// Sends a request on the connection for small messages, and waits for the answer.
+    /// Sends a request on the connection for small messages, and waits for the answer, until there has been no
+    /// progress for `limit`.
     async fn call_store(
         &self,
         config: &ChunkConfig,
@@ -259,8 +253,8 @@ impl ChunkIo {
         limit: Duration,
     ) -> Attempt<ClientChunkReply> {
         let conn = self.conn(store, ConnClass::Control).await?;
-        let answer = self.send_to_store(&conn, config, store, request, payload, None).await?;
-        Ok(conn.answer(answer, limit).await?.0)
+        let answer = self.send_to_store(&conn, config, store, request, payload).await?;
+        Ok(conn.answer_while_moving(answer, Patience { quiet: limit, most: limit }).await?.0)
     }
 
     /// Whether the masters expect to free space on full disks by purging deleted files.

@@ -6,6 +6,7 @@ pub(crate) mod error;
 pub(crate) mod in_flight;
 pub(crate) mod inline_start;
 pub(crate) mod request_counts;
+pub(crate) mod user;
 pub(crate) mod waits;
 
 #[cfg(test)]

@@ -178,10 +178,14 @@ pub const CACHE_MS: u64 = 400;
 pub const VOTE_MS: u64 = 300;
 /// Allowance for the first commit of a new leader, in milliseconds.
 pub const FIRST_COMMIT_MS: u64 = 300;
-/// A primary reports a secondary that has not answered for this time, in milliseconds.
+/// A client gives up an attempt of a write when the store has made no progress for this time, in milliseconds.
+pub const WRITE_SILENT_MS: u64 = 700;
+/// A store breaks a chain when the next one has made no progress for this time, in milliseconds.
+pub const CHAIN_SILENT_MS: u64 = 600;
+/// A primary reports a secondary that has made no progress for this time, in milliseconds.
 pub const APPLY_TIMEOUT_MS: u64 = 500;
-/// Replaces `APPLY_TIMEOUT_MS` if the secondary still acknowledges writes to other chunks: it is only busy,
-/// and a replacement would get the same load.
+/// Replaces `APPLY_TIMEOUT_MS` while the secondary makes progress only with other chunks. Its notices may be
+/// on their way, and stores of earlier builds send none.
 pub const BUSY_TIMEOUT_MS: u64 = 2000;
 /// How long a store may be down before its chunks get other replicas, in milliseconds.
 pub const DEAD_MS: u64 = 20_000;
@@ -209,7 +213,7 @@ pub const SELF_FENCE_MS: u64 = 300;
 pub const DISK_HUNG_MS: u64 = 1000;
 /// A leading master transfers leadership when its disk has completed nothing for this time, in milliseconds.
 pub const HANDOVER_MS: u64 = 300;
-/// Default time after which a client gives up a request, in milliseconds.
+/// Default time without progress after which a client gives up a request, in milliseconds.
 pub const CLIENT_DEADLINE_MS: u64 = 30_000;
 /// Default time that deleted files stay in the trash, in milliseconds.
 pub const TRASH_MS: u64 = 24 * 3600 * 1000;

@@ -33,6 +33,12 @@ mutants! {
     DecodedThin,
     /// The trash of a quota has no limit, so one tenant can fill the cluster with it.
     TrashUnlimited,
+    /// A wait ends by its age, although the server makes progress.
+    WaitEndsByAge,
+    /// A store tells nobody that a request waits in a queue that moves.
+    NoProgressNotices,
+    /// A store takes all writes at once, whatever its links and its disk carry.
+    AdmitsAllWrites,
     /// A log batch counts as durable before it is flushed (I1).
     AckBeforeFlush,
     /// A log batch that refers to extents counts as durable without a flush of these extents (I1).

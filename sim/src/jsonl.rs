@@ -427,6 +427,7 @@ impl<W: Write> JsonNode<W> {
                         answer: Err(Refusal::new(Code::Unavailable, "a replica does not answer")),
                     }),
                     Output::Renewed(_) | Output::SessionOver(_) | Output::Validity(_) => {}
+                    Output::Working { .. } | Output::ReadOn(_) => {}
                     Output::Failed(why) => anyhow::bail!("the disk in memory has failed: {why}"),
                 }
             }

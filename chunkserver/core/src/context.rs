@@ -4,6 +4,7 @@
 //! Every handler gets the `Context`. It contains no chunk, so a handler cannot reach another one through it,
 //! and asks for that with a `Task`. This folder imports only `store`, `io` and `server`.
 
+mod admission;
 mod chain;
 mod comparison;
 pub(crate) mod copy_throttle;
@@ -35,6 +36,7 @@ use crate::io::{MasterQuery, Outbox, Output, QueryKind};
 use crate::server::renewal::Lease;
 use crate::store::Store;
 use crate::store::state::ChunkState;
+use admission::Admission;
 use bytes::Bytes;
 use common::wire::chunk_chunk::Peer;
 use common::{ChunkHandle, Code, Epoch, Mutant, Serial, SessionId, Span, StoreId, Time};
@@ -71,6 +73,7 @@ pub(crate) struct Context {
     pub timers: Timers,
     pub tombstones: Tombstones,
     pub staged: StagedPieces,
+    pub admission: Admission,
     pub validity_tokens: ValidityTokens,
     pub query_numbers: QueryNumbers,
     pub copy_throttle: CopyThrottle,
@@ -96,7 +99,7 @@ pub(crate) struct PeerHealth {
     /// Stores that are declared lost.
     pub lost: BTreeSet<StoreId>,
     /// When each store last made progress with any chunk of which this store is the primary: it acknowledged
-    /// another write, or refused one because it had no space at the moment. Such a store is busy, not dead.
+    /// another write, sent a notice, or refused a write because it had no space at the moment.
     pub progress_at: BTreeMap<StoreId, Time>,
     pub stragglers: Stragglers,
 }
@@ -154,6 +157,7 @@ impl Context {
             timers: Timers::default(),
             tombstones,
             staged: StagedPieces::default(),
+            admission: Admission::default(),
             validity_tokens: ValidityTokens::default(),
             query_numbers: QueryNumbers::default(),
             copy_throttle: CopyThrottle::default(),

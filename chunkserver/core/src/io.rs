@@ -10,7 +10,7 @@ use common::wire::chunk_master::{CopyList, StoreReply, StoreRequest};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::local::ValidityUpdate;
 use common::wire::strips::{CodedConfig, JobReport};
-use common::{ChunkHandle, Code, Epoch, Refusal, Serial, SessionId, Span, StoreId};
+use common::{ChunkHandle, Code, Epoch, Refusal, Serial, SessionId, Span, StoreId, Time};
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
@@ -44,6 +44,16 @@ pub enum Input {
     PeerReset { peer: StoreId },
     /// The connection to a store broke, and connecting again failed.
     PeerUnreachable { peer: StoreId },
+    /// A connection to a store has a backlog that moves (`server::backlog`).
+    PeerBacklog {
+        peer: StoreId,
+        is_bulk: bool,
+        /// What was sent at this time or later may still be on its way.
+        oldest: Time,
+    },
+    /// The store holds writes for which it has no room, and sends notices of progress (`node/flow.rs`). Until
+    /// then it does neither, like a store of an earlier build.
+    BeginFlowControl,
     /// The complete set of stores that are declared lost. They never return.
     StoresLost(BTreeSet<StoreId>),
     /// The masters' response to a `MasterQuery`.
@@ -162,6 +172,13 @@ pub enum Output {
         msg: Peer,
         data: Vec<Bytes>,
     },
+    /// A `ClientChunkReply::Working` for a client.
+    Working {
+        conn: ConnId,
+        requests: Vec<u64>,
+    },
+    /// A request of this connection is no longer held, so `Node::is_backed_up` may have changed.
+    ReadOn(ConnId),
     /// A request to the masters. `MasterQuery::answer` turns the response into an input.
     Master(MasterQuery),
     /// The answer to a heartbeat has taken effect.

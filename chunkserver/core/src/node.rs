@@ -6,6 +6,7 @@
 //! import all others, and none imports it.
 
 mod clients;
+mod flow;
 mod lease;
 mod masters;
 mod peers;
@@ -27,6 +28,7 @@ use crate::strips::Strips;
 use crate::upkeep::{Checkpoint, Inventory, Mover, Scrub, Upkeep};
 use common::limits::CHUNK_CLIENTS_MAX;
 use common::{ChunkHandle, Code, Epoch, Span, StoreId, Time};
+use flow::Notices;
 use std::collections::BTreeSet;
 
 /// Interval at which the store frees staged data whose `Write` has not come in time, in milliseconds.
@@ -42,6 +44,8 @@ pub struct Node {
     outgoing: OutgoingCopies,
     strips: Strips,
     upkeep: Upkeep,
+    /// `None` before `Input::BeginFlowControl`.
+    notices: Option<Notices>,
     /// The disk stalls, so the store is out of service until it gets a new lease (`self_fence.rs`).
     is_self_fenced: bool,
     /// How often the masters had been recovered from an older state when they gave the last lease.
@@ -81,6 +85,7 @@ impl Node {
             outgoing: OutgoingCopies::default(),
             strips: Strips::default(),
             upkeep,
+            notices: None,
             is_self_fenced: false,
             generation: None,
             reported_failure: false,
@@ -98,15 +103,18 @@ impl Node {
             Input::Client { conn, request, epoch, snapshot, msg, data } => {
                 self.cx.link_share.on_written(self.cx.now, data.len() as u64);
                 let reply_to = ReplyTo(conn, request);
-                self.on_client_request(ClientRequest { reply_to, epoch, snapshot, msg, data })
+                self.on_client_arrival(ClientRequest { reply_to, epoch, snapshot, msg, data })
             }
             Input::Peer { from, snapshot, msg, data } => {
                 self.cx.peers.unreachable.remove(&from);
                 self.cx.observe_snapshot(snapshot);
+                self.watch_peer_request(&msg);
                 self.on_peer_message(from, msg, data)
             }
             Input::PeerReset { peer } => self.on_peer_reset(peer),
             Input::PeerUnreachable { peer } => self.on_peer_unreachable(peer),
+            Input::PeerBacklog { peer, is_bulk, oldest } => self.on_peer_backlog(peer, is_bulk, oldest),
+            Input::BeginFlowControl => _ = self.notices.get_or_insert_default(),
             Input::StoresLost(stores) => self.cx.peers.lost = stores,
             Input::MasterAnswer { handle, number, answer } => self.on_master_answer(handle, number, answer),
             Input::ChunkCoded { handle, number, config } => self.on_coded(handle, number, config),
@@ -134,6 +142,7 @@ impl Node {
             Input::AssumeDisk(profile) => self.cx.store.queue.assume(profile),
             Input::ResumeScrub(cursor) => self.upkeep.scrub.resume(cursor),
             Input::ConnClosed(conn) => {
+                self.cx.admission.on_conn_closed(conn);
                 for event in self.cx.store.cancel_reads(conn) {
                     self.on_store_event(event);
                 }
@@ -204,6 +213,7 @@ impl Node {
             self.on_timer(pull.timer());
             self.run_tasks();
         }
+        self.admit_held_writes();
 
         let Node { chunks, cx, upkeep, .. } = self;
         if self.next_staging_check <= cx.now {
@@ -277,6 +287,7 @@ impl Node {
         let Node { chunks, cx, .. } = self;
         match timer {
             Timer::AckTimeout(handle) => self.with_primary(handle, Primary::check_ack_timeouts),
+            Timer::ReviewWaits => self.review_waits(),
             Timer::IdleCommit(handle) => self.with_primary(handle, Primary::send_commit_point),
             Timer::FenceWait(handle) => self.with_primary(handle, Primary::on_fence_timer),
             Timer::RetryQuery(handle) => self.with_primary(handle, Primary::retry_after_refusal),

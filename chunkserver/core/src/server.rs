@@ -1,6 +1,7 @@
 //! Decisions of a chunkserver that are independent of chunks: its identity, which stores are out of service,
 //! and the registration and lease of each store. This folder imports nothing else of the crate.
 
+pub mod backlog;
 pub mod health;
 pub mod lanes;
 pub mod master_state;

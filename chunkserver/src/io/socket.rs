@@ -10,7 +10,8 @@ use bytes::Bytes;
 use common::wire::frame::MAGIC;
 use common::{ClusterId, PeerIdentity, PublicKey};
 use common_net::{
-    Credential, Expected, RECORD_BYTES, TLS_FIRST_BYTE, Tls, TlsError, local_socket, serve_handshake,
+    Credential, Expected, KernelQueue, RECORD_BYTES, TLS_FIRST_BYTE, Tls, TlsError, local_socket,
+    serve_handshake,
 };
 use rustix::io::Errno;
 use rustix::net::RecvFlags;
@@ -360,6 +361,11 @@ impl Sock {
             // Ignore the result: the next `recv` reports the same end of stream or error.
             let _ = self.recv_ciphertext(&mut AlignedBuf::empty(), 0..0, 0).await;
         }
+    }
+
+    /// How far the kernel has got with sending. Fails for a unix socket.
+    pub fn kernel_queue(&self) -> io::Result<KernelQueue> {
+        KernelQueue::of(&*self.io.socket())
     }
 
     pub fn is_tls(&self) -> bool {

@@ -280,7 +280,9 @@ async fn relay_frames(
                         if let ClientChunk::Read { handle, len, .. }
                         | ClientChunk::ReadStrip { handle, len, .. } = msg
                         {
-                            if !shard.unsent.wait_for_space(len as usize).await {
+                            if !queue.is_modest(len as usize)
+                                && !shard.unsent.wait_for_space(len as usize).await
+                            {
                                 shard.conns.borrow().values().for_each(|queue| queue.exclude_if_stalled());
                             }
                             queue.begin_read(request, len as usize, handle);
@@ -299,7 +301,7 @@ async fn relay_frames(
                         queue.push(wire::frame(shard.cluster, request, 0, &refused, 0), vec![]);
                     }
                 }
-                queue.wait_until_drained().await;
+                queue.wait_until_drained(|| shard.node.borrow().is_backed_up(conn)).await;
             }
         }
         if queue.is_closed() {

@@ -7,6 +7,7 @@ use crate::io::socket::Sock;
 use crate::shard::reader::FrameReader;
 use crate::shard::received::{Gate, Next};
 use bytes::Bytes;
+use common_net::KernelQueue;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
@@ -87,6 +88,11 @@ impl LaneSocket {
             sock.send_all(prepare(parts)).await
         });
         call.result().await?
+    }
+
+    pub async fn kernel_queue(&self) -> io::Result<KernelQueue> {
+        let id = self.id;
+        self.lane.call(move || async move { hosted_sock(id)?.kernel_queue() }).result().await?
     }
 
     /// Receives the next frame, and those that are complete in the reader's buffer behind it.

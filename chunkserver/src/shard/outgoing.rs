@@ -10,11 +10,12 @@ use crate::shard::reader::FrameReader;
 use crate::shard::transport::Transport;
 use bytes::Bytes;
 use chunkserver_core::io::Input;
+use chunkserver_core::server::backlog::{BacklogWatch, SAMPLE_INTERVAL, SentBytes};
 use common::wire::chunk_chunk::Peer;
 use common::wire::frame::Kind;
 use common::wire::{self, Caller, Hello};
 use common::{Refusal, ServerId, StoreId};
-use common_net::{Credentials, Expected};
+use common_net::{Credentials, Expected, KernelQueue};
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
@@ -105,7 +106,15 @@ async fn run(shard: Rc<Shard>, to: StoreId, class: LinkClass, mut queue: Rc<Send
         {
             transport.move_to_lane(&shard, lane, vec![]).await;
         }
+        let watch = tokio::task::spawn_local(watch_backlog(
+            shard.clone(),
+            to,
+            class,
+            transport.clone(),
+            queue.clone(),
+        ));
         send_until_closed(&transport, &queue).await;
+        watch.abort();
         queue.close();
         remove_link(&shard, to, class, &queue);
         if has_reconnected {
@@ -115,6 +124,37 @@ async fn run(shard: Rc<Shard>, to: StoreId, class: LinkClass, mut queue: Rc<Send
         has_reconnected = true;
         queue = Rc::new(SendQueue::default());
         shard.peer_links.borrow_mut().insert((to, class), queue.clone());
+    }
+}
+
+/// Tells the node while a connection has a backlog that moves. The kernel has no event for acknowledgements.
+async fn watch_backlog(
+    shard: Rc<Shard>,
+    peer: StoreId,
+    class: LinkClass,
+    transport: Rc<Transport>,
+    queue: Rc<SendQueue>,
+) {
+    let mut watch = BacklogWatch::default();
+    loop {
+        if watch.is_idle() {
+            queue.pushed().await;
+        }
+        tokio::time::sleep(Duration::from_nanos(SAMPLE_INTERVAL.0)).await;
+
+        let at = crate::now();
+        let written = queue.written_bytes();
+        let queued = written + queue.unwritten_bytes();
+        let bytes = match transport.kernel_queue().await {
+            Ok(KernelQueue { acknowledged_bytes: acknowledged, waiting_bytes }) => {
+                SentBytes { queued, delivered: written.saturating_sub(waiting_bytes), acknowledged }
+            }
+            // What a unix socket takes has arrived.
+            Err(_) => SentBytes { queued, delivered: written, acknowledged: written },
+        };
+        if let Some(oldest) = watch.on_sample(at, bytes) {
+            shard.feed(Input::PeerBacklog { peer, is_bulk: class == LinkClass::Bulk, oldest });
+        }
     }
 }
 

@@ -3,7 +3,9 @@
 use crate::shard::slow::PendingRequest;
 use crate::shard::transport::Transport;
 use bytes::Bytes;
-use common::limits::{ANSWERS_BYTES_MAX, ANSWERS_WAIT_MS, CONN_ANSWERS_BYTES_MAX, CONN_QUEUE_BYTES_MAX};
+use common::limits::{
+    ANSWERS_BYTES_MAX, ANSWERS_WAIT_MS, CONN_ANSWERS_BYTES_MAX, CONN_QUEUE_BYTES_MAX, INLINE_BYTES_MAX,
+};
 use common::{ChunkHandle, PeerIdentity, PublicKey};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -78,6 +80,10 @@ pub struct SendQueue {
     last_progress: Cell<Option<Instant>>,
     parts: RefCell<Vec<Bytes>>,
     bytes: Cell<usize>,
+    /// What the socket has taken since the connection began.
+    written_bytes: Cell<u64>,
+    /// Notified by each frame, for `outgoing::watch_backlog`.
+    pushed: Notify,
     /// Reads in progress: the size of their responses, and when they began.
     reads: RefCell<BTreeMap<u64, (usize, PendingRequest)>>,
     /// Total size of the replies to the reads in progress.
@@ -129,6 +135,31 @@ impl SendQueue {
             self.end();
         }
         self.wake_writer.notify_one();
+        self.pushed.notify_one();
+    }
+
+    /// Waits for a frame, unless one was queued since the last call.
+    pub async fn pushed(&self) {
+        self.pushed.notified().await
+    }
+
+    pub fn written_bytes(&self) -> u64 {
+        self.written_bytes.get()
+    }
+
+    pub fn unwritten_bytes(&self) -> u64 {
+        self.bytes.get() as u64
+    }
+
+    /// Whether a further reply of this size leaves the connection with so little that it need not wait for the
+    /// streams of others.
+    pub fn is_modest(&self, len: usize) -> bool {
+        self.bytes.get() + self.reading_bytes.get() + len <= INLINE_BYTES_MAX
+    }
+
+    /// Makes `wait_until_drained` look again.
+    pub fn wake_reader(&self) {
+        self.space_freed.notify_one();
     }
 
     /// Accepts no further frames.
@@ -182,9 +213,10 @@ impl SendQueue {
     }
 
     /// Backpressure: waits until this connection's unsent replies, including reads in progress, are within
-    /// its limit.
-    pub async fn wait_until_drained(&self) {
-        while self.bytes.get() + self.reading_bytes.get() > CONN_ANSWERS_BYTES_MAX && !self.closed.get() {
+    /// its limit, and until the store has room for its writes.
+    pub async fn wait_until_drained(&self, is_backed_up: impl Fn() -> bool) {
+        let owes_too_much = || self.bytes.get() + self.reading_bytes.get() > CONN_ANSWERS_BYTES_MAX;
+        while (owes_too_much() || is_backed_up()) && !self.closed.get() {
             if tokio::time::timeout(READ_TIMEOUT, self.space_freed.notified()).await.is_err() {
                 self.forget_late_reads();
             }
@@ -231,6 +263,7 @@ impl SendQueue {
             };
             self.last_progress.set(Some(Instant::now()));
             self.set_counter(&self.bytes, self.bytes.get() - bytes);
+            self.written_bytes.set(self.written_bytes.get() + bytes as u64);
             if done.is_err() {
                 break;
             }

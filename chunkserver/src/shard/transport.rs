@@ -12,6 +12,7 @@ use bytes::Bytes;
 use chunkserver_core::server::lanes::{ConnLoad, REQUEST_WORK_BYTES};
 use common::Code;
 use common::wire::frame::Header;
+use common_net::KernelQueue;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
@@ -90,6 +91,14 @@ impl Transport {
         match self.place() {
             Place::Store(sock) => sock.send_all(coalesce(parts)).await,
             Place::Lane(_, sock) => sock.send_all(parts, coalesce).await,
+            Place::Lost => Err(io::ErrorKind::NotConnected.into()),
+        }
+    }
+
+    pub async fn kernel_queue(&self) -> io::Result<KernelQueue> {
+        match self.place() {
+            Place::Store(sock) => sock.kernel_queue(),
+            Place::Lane(_, sock) => sock.kernel_queue().await,
             Place::Lost => Err(io::ErrorKind::NotConnected.into()),
         }
     }

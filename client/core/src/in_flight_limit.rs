@@ -45,7 +45,7 @@ struct Bounds {
 const WRITES: Bounds = Bounds {
     request_bytes: WRITE_BYTES_MAX as u64,
     requests_min: 2,
-    // All files of a client share that window, and one stream must not make the others wait.
+    // That window also counts the answered writes behind the oldest unanswered one.
     requests_max: CHUNK_CLIENT_WINDOW / 2,
     pause: Span::from_ms(25),
     // A disk commits all waiting writes together, so a longer queue saves it seeks and flushes.

@@ -1,5 +1,5 @@
 //! The decisions of a client: request numbers, layouts of files, retries after refusals, the choice of
-//! replicas, hedged reads, timeouts, and the number of requests in flight. The crate contains no I/O, so it
+//! replicas, hedged reads, and the number of requests in flight. The crate contains no I/O, so it
 //! knows nothing of sockets.
 
 pub mod conn_choice;
@@ -20,9 +20,10 @@ mod recent;
 pub mod replica_choice;
 mod request_counter;
 mod retry;
+pub mod store_window;
 pub mod strip_choice;
-mod timeout;
 pub mod write_behind;
+mod write_numbers;
 
 pub use hedge::{HedgeBudget, HedgeDelay};
 pub use in_flight_limit::{InFlightLimit, SpareWindow, is_long_wire};
@@ -32,4 +33,4 @@ pub use outages::Outages;
 pub use read_ahead::ReadAhead;
 pub use request_counter::{RequestCounter, RequestTicket};
 pub use retry::{Attempts, RetryAction, retry_action};
-pub use timeout::Timeout;
+pub use write_numbers::WriteNumbers;

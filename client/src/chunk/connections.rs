@@ -13,7 +13,7 @@ use common::round_trip::RoundTrip;
 use common::wire::StoreInfo;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::{ChunkHandle, ClusterId, Code, ServerId, StoreId};
-use common_net::{Conn, Distances, Expected, Introduction, NetError, Progress};
+use common_net::{Conn, Distances, Expected, Introduction, NetError};
 use extra::ExtraConns;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -45,9 +45,6 @@ const ADDRESS_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The payload of a probe. It exceeds a jumbo frame, so that a wrong MTU stalls it as it stalls a write.
 const PROBE_BYTES: usize = 10 * 1024;
-
-/// With this many tracked chains, the chains without a pending request are evicted.
-const TRACKED_CHAINS_MAX: usize = 256;
 
 type ConnSlot = Arc<tokio::sync::Mutex<Option<Conn>>>;
 
@@ -86,7 +83,6 @@ pub(crate) struct StoreConns {
     outages: Mutex<Outages>,
     /// When the masters were last asked for the address of a store whose connection had broken.
     address_lookups: Mutex<HashMap<StoreId, Instant>>,
-    chains: Mutex<HashMap<Vec<StoreId>, Progress>>,
     introduction: Introduction,
     certificate: Arc<Certificate>,
     distances: Distances,
@@ -131,7 +127,6 @@ impl StoreConns {
             links: Arc::default(),
             outages: Mutex::default(),
             address_lookups: Mutex::default(),
-            chains: Mutex::default(),
             introduction,
             certificate,
             distances,
@@ -224,18 +219,6 @@ impl StoreConns {
             });
         }
         self.links().entry(store).or_default().reachability.reach(boot_time())
-    }
-
-    /// The progress of fragments along a chain of stores, which tells a slow chain from a broken chain.
-    pub fn chain_progress(&self, chain: &[StoreId]) -> Progress {
-        let mut chains = self.chains.lock().expect("never poisoned");
-        if let Some(progress) = chains.get(chain) {
-            return progress.clone();
-        }
-        if chains.len() >= TRACKED_CHAINS_MAX {
-            chains.retain(|_, progress| progress.is_shared());
-        }
-        chains.entry(chain.to_vec()).or_default().clone()
     }
 
     /// Calls `look` with the connection to a store. `None` if the connection is missing, or its slot is
@@ -367,6 +350,10 @@ impl StoreConns {
         }
 
         let new = dialled?;
+        if class == ConnClass::Bulk {
+            // A store can hold pushes for long. They change nothing without their commit.
+            new.allow_long_queue();
+        }
         *conn = Some(new.clone());
         Ok(new)
     }

@@ -6,6 +6,7 @@ use super::connections::{ConnClass, is_far};
 use super::read::ReadFailure;
 use crate::Result;
 use crate::support::boot_time::boot_time;
+use crate::support::inline_start::detached;
 use bytes::Bytes;
 use client_core::degraded::{DecodingPlan, DegradedChunk, MissingStores, StripRequest, WrongLength};
 use client_core::{ChunkRange, Layout, strip_choice};
@@ -24,7 +25,7 @@ use tokio::time::timeout;
 
 /// The total length of the chunks that a client decodes at a time, which bounds the memory for them.
 const DECODING_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// If no answer comes for this long beyond the delay of hedged reads, the stores take over.
+/// If a store sends nothing for this long beyond the delay of hedged reads, the stores take over.
 const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 const ROW_BYTES: u32 = PIECE_BYTES_MAX as u32;
 
@@ -113,11 +114,15 @@ impl Decoding {
                 return Ok(Some(data));
             }
             while let Some(request) = self.chunk.next_request() {
-                self.in_flight.push(io.clone().read_strip(self.chunk.config().clone(), request).boxed());
+                self.in_flight
+                    .push(detached(io.clone().read_strip(self.chunk.config().clone(), request)).boxed());
             }
 
             let awaited = self.chunk.awaited_store();
             let answer = timeout(io.stall_timeout(), self.in_flight.next()).await;
+            if answer.is_err() && io.conns.has_received(awaited, ConnClass::Bulk, io.stall_timeout()) {
+                continue;
+            }
             let answer = answer.map_err(|late| Trouble::without_refusal(awaited, late))?;
             let StripAnswer { number, store, data } = answer.expect("what is not there yet is requested")?;
             let added = self.chunk.on_data(number, data, Buffer::new);

@@ -44,7 +44,9 @@ impl ChunkIo {
             let store = config.primary;
             let handle = config.handle;
             let began = Instant::now();
-            if self.conns.pending_requests(store, ConnClass::Bulk) > QUEUE_DEPTH_MAX {
+            if self.conns.pending_requests(store, ConnClass::Bulk) > QUEUE_DEPTH_MAX
+                || self.windows.has_streams(store)
+            {
                 return None;
             }
             // Skip links that may be slow, and distant stores: the data would be stale on arrival, and be
@@ -55,7 +57,9 @@ impl ChunkIo {
 
             let conn =
                 self.conn(store, ConnClass::Bulk).await.ok().filter(|conn| !is_far(conn.round_trip()))?;
-            let send = async |msg| self.send_to_store(&conn, config, store, msg, vec![], None).await.ok();
+            let send = async |msg| {
+                Some(self.send_to_store(&conn, config, store, msg, vec![]).await.ok()?.into_receiver())
+            };
             let asked = send(ClientChunk::Stat { handle }).await?;
             let read = send(ClientChunk::Read { handle, offset: 0, len, stale: false }).await?;
 

@@ -1,18 +1,20 @@
 //! Reads a range of a chunk: from the disk of a store on this host if possible, and otherwise from the
 //! replica that answers first. All data is verified.
 
-use super::ChunkIo;
+use super::{ChunkIo, PASSED_OVER_MAX};
 use crate::chunk::batches::{Fragment, Fragments};
 use crate::chunk::connections::{ConnClass, is_far};
 use crate::chunk::read_window::{EndedRead, ReadWindow};
 use crate::chunk::stream_memory::RequestMemory;
 use crate::support::backoff::Backoff;
 use crate::support::boot_time::boot_time;
+use crate::support::inline_start::detached;
 use crate::{Error, Result};
 use bytes::Bytes;
 use client_core::conn_choice::Transfer;
 use client_core::reachability::Failover;
 use client_core::replica_choice::{preferred_index, round_robin};
+use client_core::store_window::Traffic;
 use client_core::{ChunkRange, Layout, strip_choice};
 use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX, RUN_BYTES};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
@@ -26,9 +28,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Time limits for one attempt of a read: without any progress, and in all.
-const READ_TIMEOUTS: Patience =
-    Patience { quiet: Duration::from_millis(1000), most: Duration::from_secs(10) };
+const READ_PATIENCE: Patience = Patience { quiet: Duration::from_millis(1000), most: PASSED_OVER_MAX };
+/// A request to one store that takes longer has had progress. It covers connecting, too.
+const READ_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// A larger read can be slow on a shared link, where hedging would only add load. So while its data keeps
 /// arriving, such a read is hedged only after `LARGE_READ_HEDGE_DELAY`.
 const LARGE_READ_BYTES: u32 = INLINE_BYTES_MAX as u32;
@@ -84,6 +86,9 @@ impl ChunkIo {
                 let began = boot_time();
                 let parts = match fragment.read_in_batch().await {
                     Some(data) => Ok(vec![data]),
+                    None if span.len > LARGE_READ_BYTES.into() => {
+                        detached(async move { io.read_span(&layout, span).await }).await
+                    }
                     None => io.read_span(&layout, span).await,
                 };
                 EndedRead { parts, bytes: span.len, began, ended: boot_time(), _memory: memory }
@@ -130,14 +135,14 @@ impl ChunkIo {
         mut len: u32,
     ) -> BoxFuture<'a, Result<Vec<Bytes>>> {
         Box::pin(async move {
-            let deadline = self.masters.deadline();
             let end = offset + u64::from(len);
             let newer_than = |known: &ChunkConfig| self.configs.newest().for_read(known, snapshot, end);
             let mut config = newer_than(config).unwrap_or_else(|| config.clone());
-            let mut backoff = Backoff::until(deadline);
+            let mut backoff = Backoff::until(self.masters.deadline());
             let mut failover = Failover::new(boot_time());
             let mut tries = 0;
             loop {
+                let attempt_began = Instant::now();
                 let mut order = self.read_order(&config, offset, len, tries);
                 if self.may_read_directly()
                     && snapshot == 0
@@ -154,6 +159,8 @@ impl ChunkIo {
                     Ok(data) => return Ok(data),
                     Err(failure) => failure,
                 };
+                let silence_max = self.conns.round_trip(&order).for_transfer(READ_SILENCE_MAX);
+                backoff.on_attempt(attempt_began, silence_max * order.len() as u32);
                 if backoff.is_over() {
                     return Err(Error::Unreadable { what: config.handle.to_string(), last });
                 }
@@ -170,7 +177,8 @@ impl ChunkIo {
                 // Replicas may be waiting for the primary's commit point, so report the primary as
                 // unresponsive on every second attempt. That alone does not replace a healthy primary.
                 let known = config.sealed.take();
-                self.refresh_config(&mut config, snapshot, tries % 2 == 1, &mut failover, deadline).await?;
+                self.refresh_config(&mut config, snapshot, tries % 2 == 1, &mut failover, backoff.deadline())
+                    .await?;
                 drop(lookup);
 
                 let left = config.sealed.map(|sealed| sealed.saturating_sub(offset));
@@ -222,8 +230,9 @@ impl ChunkIo {
         let rack = &self.config.rack;
         let near = |store: &StoreId| conns.rack(*store).as_ref() == Some(rack);
         let as_near = order.iter().take_while(|store| rack.is_empty() || near(store) == near(&order[0]));
-        let waiting: Vec<usize> =
-            as_near.map(|store| conns.pending_requests(*store, ConnClass::Bulk)).collect();
+        let waiting: Vec<usize> = as_near
+            .map(|store| conns.pending_requests(*store, ConnClass::Bulk) + self.windows.waiting_reads(*store))
+            .collect();
 
         let mut runs = self.runs.lock().expect("never poisoned");
         let chosen = runs.choose(handle, offset, len.into(), order, preferred_index(&waiting), boot_time());
@@ -293,7 +302,9 @@ impl ChunkIo {
                         || len > LARGE_READ_BYTES && began.elapsed() < LARGE_READ_HEDGE_DELAY;
                     let is_coming =
                         may_be_slow && self.conns.has_received(order[asked - 1], ConnClass::Bulk, quiet);
-                    if early.is_zero() && !is_coming && self.try_hedge() {
+                    let would_gain = len <= LARGE_READ_BYTES
+                        || self.windows.is_worth_a_hedge(order[asked], asked_at.elapsed());
+                    if early.is_zero() && !is_coming && would_gain && self.try_hedge() {
                         hedges += 1;
                     }
                 }
@@ -342,8 +353,21 @@ impl ChunkIo {
         len: u32,
     ) -> std::result::Result<Vec<Bytes>, ReadFailure> {
         let failed = |error: NetError| ReadFailure::new(error);
-        let mut conn = self.conn(store, ConnClass::Bulk).await.map_err(failed)?;
-        if len > LARGE_READ_BYTES
+        let is_large = len > LARGE_READ_BYTES;
+        let turn = if is_large {
+            Some(
+                self.wait_for_turn(store, Traffic::Reads, config.handle, len as usize)
+                    .await
+                    .map_err(failed)?,
+            )
+        } else {
+            None
+        };
+        // A small read passes the streams. Without any, it stays out of the way of commits.
+        let class =
+            if !is_large && self.windows.has_streams(store) { ConnClass::Control } else { ConnClass::Bulk };
+        let mut conn = self.conn(store, class).await.map_err(failed)?;
+        if is_large
             && let ClientChunk::Read { handle, offset, .. } | ClientChunk::ReadStrip { handle, offset, .. } =
                 msg
         {
@@ -351,13 +375,14 @@ impl ChunkIo {
         }
 
         let began = boot_time();
-        let answer = self.send_to_store(&conn, config, store, msg, vec![], None).await.map_err(failed)?;
-        let answer = conn.answer_with_idle_timeout(
-            answer,
-            self.timeouts_for(&conn, READ_TIMEOUTS),
-            conn.receive_progress(),
-        );
-        let (reply, frame) = answer.await.map_err(failed)?;
+        let answer = self.send_to_store(&conn, config, store, msg, vec![]).await.map_err(failed)?;
+        let answer = conn.answer_while_moving(answer, READ_PATIENCE).await;
+        match (turn, &answer) {
+            (Some(turn), Ok((ClientChunkReply::Data { .. }, _))) => turn.on_delivered(),
+            (Some(turn), Err(error)) => turn.on_failed(error),
+            _ => {}
+        }
+        let (reply, frame) = answer.map_err(failed)?;
         if frame.payload.len() > LARGE_READ_BYTES as usize {
             self.conns.on_transferred(self.masters.cluster(), store, frame.payload.len(), began);
         }

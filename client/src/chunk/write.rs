@@ -2,37 +2,32 @@
 
 use super::{Attempt, ChunkIo, FailedAttempt};
 use crate::chunk::connections::ConnClass;
+use crate::chunk::open_writes::OpenWrite;
+use crate::chunk::push::Push;
 use crate::support::backoff::Backoff;
 use crate::support::boot_time::boot_time;
-use crate::support::in_flight::OpenRequest;
 use crate::{Error, Result};
 use bytes::Bytes;
-use client_core::conn_choice::Transfer;
-use client_core::push::{Fragment, Fragments};
 use client_core::reachability::Failover;
-use client_core::{Attempts, RequestTicket, RetryAction, is_long_wire};
-use common::limits::{CHUNK_CLIENT_WINDOW, INLINE_BYTES_MAX};
+use client_core::store_window::Traffic;
+use client_core::{Attempts, RequestTicket, RetryAction};
+use common::limits::{INLINE_BYTES_MAX, WRITE_SILENT_MS};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::{ChunkConfig, Piece};
-use common::{Code, Refusal, StoreId};
-use common_net::{NetError, Patience};
-use futures::future::{BoxFuture, join};
+use common::{Code, Refusal};
+use futures::future::BoxFuture;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Time limit for one attempt of a write. The primary may be waiting for a new configuration.
-pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_millis(700);
-/// A transfer along the chain of stores fails if no fragment has passed the chain for this time, in
-/// milliseconds. If writes take long, the limit is longer.
-pub(crate) const PUSH_STALL_MS: u64 = 700;
-/// Overall timeout for a transfer along the chain, even if it makes progress.
-const PUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// A write's timeout doubles from its third unanswered attempt on, at most this often, to ease congestion.
-const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
+/// An attempt ends after this time without progress. The primary may be waiting for a new configuration.
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_millis(WRITE_SILENT_MS);
+/// An attempt that takes longer has had progress. It covers connecting, the push and the commit.
+const ATTEMPT_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// The parts of a write that stay the same across retries.
 struct Write<'a> {
-    request: OpenRequest<'a>,
+    request: OpenWrite<'a>,
     kind: WriteKind,
     /// Set when nothing more may be sent.
     cancel: &'a AtomicBool,
@@ -84,7 +79,7 @@ impl ChunkIo {
     /// Writes to a chunk, at an offset or at its end. The write takes effect exactly once, because all
     /// attempts have the same request number. Returns its offset in the chunk.
     pub async fn write_chunk(
-        &self,
+        self: &Arc<Self>,
         config: &mut ChunkConfig,
         offset: Option<u64>,
         data: Bytes,
@@ -94,7 +89,7 @@ impl ChunkIo {
 
     /// Like `write_chunk`, for an open file. Sends nothing (more) after `cancel` was set.
     pub async fn write_cancellable(
-        &self,
+        self: &Arc<Self>,
         cancel: &AtomicBool,
         config: &mut ChunkConfig,
         offset: Option<u64>,
@@ -105,7 +100,7 @@ impl ChunkIo {
 
     /// Repeats a write whose outcome is unknown. Uses a fresh client id, so that other writes need not wait.
     pub async fn write_under_new_id(
-        &self,
+        self: &Arc<Self>,
         cancel: &AtomicBool,
         config: &mut ChunkConfig,
         offset: u64,
@@ -115,7 +110,7 @@ impl ChunkIo {
     }
 
     fn write_with_id<'a>(
-        &'a self,
+        self: &'a Arc<Self>,
         kind: WriteKind,
         cancel: &'a AtomicBool,
         config: &'a mut ChunkConfig,
@@ -129,7 +124,7 @@ impl ChunkIo {
             loop {
                 let session = self.writer.session();
                 let separate = (kind == WriteKind::UnderNewId).then(|| session.separate_requests());
-                let open = separate.as_ref().unwrap_or(session.requests()).begin(CHUNK_CLIENT_WINDOW).await;
+                let open = separate.as_ref().unwrap_or(session.requests()).begin(config.handle).await;
                 let write = Write {
                     request: open,
                     kind,
@@ -162,18 +157,21 @@ impl ChunkIo {
         })
     }
 
-    async fn write_until_answered(&self, write: &Write<'_>, config: &mut ChunkConfig) -> Result<u64> {
+    async fn write_until_answered(
+        self: &Arc<Self>,
+        write: &Write<'_>,
+        config: &mut ChunkConfig,
+    ) -> Result<u64> {
         let Write { request: open, kind, cancel, offset, data, inline_checksums: inline } = write;
         let request = open.id();
         let began = Instant::now();
-        let deadline = self.masters.deadline();
-        let mut backoff = Backoff::until(deadline);
+        let mut backoff = Backoff::until(self.masters.deadline());
         let first_attempt_at = boot_time();
         let mut failover = Failover::new(first_attempt_at);
 
         // An attempt at an unreachable primary would only wait for its time limit.
         if config.members.len() > 1 && self.conns.is_marked(config.primary) {
-            self.refresh_config(config, 0, true, &mut failover, deadline).await?;
+            self.refresh_config(config, 0, true, &mut failover, backoff.deadline()).await?;
         }
 
         let mut chain = self.push_chain(config);
@@ -183,7 +181,6 @@ impl ChunkIo {
         let mut may_be_done = false;
         // Set if a store refuses the pushed data after an earlier `Write` got no reply.
         let mut refused = None;
-        let mut silent = 0u32;
 
         let handle = config.handle;
         let unknown = |last: String| {
@@ -193,12 +190,25 @@ impl ChunkIo {
 
         loop {
             let mut sent = false;
-            let longer = 1 << silent.saturating_sub(1).min(TIMEOUT_DOUBLINGS_MAX);
+            let attempt_began = Instant::now();
             let tried = async {
                 if !pushed {
-                    self.push_timed(write, config, &chain).await?;
+                    self.push(Push {
+                        request,
+                        config: config.clone(),
+                        chain: chain.clone(),
+                        data: data.clone(),
+                        may_overtake: *kind == WriteKind::Independent,
+                    })
+                    .await?;
                     pushed = true;
                 }
+                let turn = match inline {
+                    Some(_) => Some(
+                        self.wait_for_turn(config.primary, Traffic::SmallWrites, handle, data.len()).await?,
+                    ),
+                    None => None,
+                };
 
                 self.run_before_sending();
                 if cancel.load(Ordering::Acquire) {
@@ -212,9 +222,20 @@ impl ChunkIo {
                     return Ok(unknown("the chunk may not remember it any more".into()));
                 }
                 sent = true;
-                self.commit(write, config, WRITE_TIMEOUT * longer).await
+                let written = self.commit(write, config).await?;
+                if let Some(turn) = turn {
+                    turn.on_delivered();
+                }
+                Attempt::Ok(written)
             };
             let tried = tried.await;
+            if !matches!(tried, Ok(Ok(_))) {
+                backoff.on_attempt(
+                    attempt_began,
+                    self.conns.round_trip(&chain).for_transfer(ATTEMPT_SILENCE_MAX),
+                );
+            }
+            let deadline = backoff.deadline();
 
             let refusal = match &tried {
                 Ok(Err(Error::Refused(refusal))) => Some(refusal),
@@ -251,7 +272,6 @@ impl ChunkIo {
                 chunk = %config.handle, epoch = config.epoch.0, primary = %config.primary, %request, pushed,
                 ms = began.elapsed().as_millis() as u64, next = ?failure.retry, last = failure.reason, "retrying a write"
             );
-            silent += u32::from(sent && failure.refusal.is_none());
 
             if let (RetryAction::GiveUp, Some(refusal)) = (failure.retry, &failure.refusal) {
                 // A final refusal before any `Write` was sent: nothing was written.
@@ -272,8 +292,7 @@ impl ChunkIo {
 
             match failure.retry {
                 RetryAction::PushAgain => {
-                    // Any server of the chain may be the unresponsive one, so suspect all secondaries.
-                    chain.iter().filter(|m| **m != config.primary).for_each(|m| self.conns.suspect(*m));
+                    self.suspect_chain(&chain, config.primary);
                     // Send the data to the primary alone, which forwards it to the others.
                     pushed = inline.is_some();
                     chain = vec![config.primary];
@@ -314,91 +333,7 @@ impl ChunkIo {
         }
     }
 
-    /// The stores that forward the data, in order, beginning in the client's rack. The chain is the primary
-    /// alone if a replica is suspected, or if the chunk is coded, since its replicas will be on other stores.
-    fn push_chain(&self, config: &ChunkConfig) -> Vec<StoreId> {
-        let is_suspect = |store: &StoreId| self.conns.is_suspect(self.masters.cluster(), *store);
-        if config.code().is_some() || config.members.iter().any(is_suspect) {
-            return vec![config.primary];
-        }
-        self.own_rack_first(config.members.clone())
-    }
-
-    /// Sends data along the chain, and measures the time that it takes.
-    async fn push_timed(&self, write: &Write<'_>, config: &ChunkConfig, chain: &[StoreId]) -> Attempt<()> {
-        let timeout = || self.push_timeout.lock().expect("never poisoned");
-        let began = Instant::now();
-        let then = *timeout();
-        let patience = Patience { quiet: Duration::from_millis(then.current_ms()), most: PUSH_TIMEOUT };
-
-        // On a long wire, the connection for the commit is opened while the data travels.
-        let connect = async {
-            if self.conns.mark_used(config.primary, ConnClass::Control)
-                && is_long_wire(self.conns.round_trip(&[config.primary]).time())
-            {
-                self.connect_early(config.primary, ConnClass::Control).await;
-            }
-        };
-        let (pushed, ()) = join(self.push(write, config, chain, patience), connect).await;
-
-        match &pushed {
-            Ok(()) => timeout().record_latency(began.elapsed().as_millis() as u64),
-            Err(failure) if failure.refusal.is_none() => timeout().record_timeout(then),
-            Err(_) => {}
-        }
-        pushed
-    }
-
-    /// Sends the fragments of a write along the chain, all at the same time.
-    async fn push(
-        &self,
-        write: &Write<'_>,
-        config: &ChunkConfig,
-        chain: &[StoreId],
-        patience: Patience,
-    ) -> Attempt<()> {
-        let again = |last: String| FailedAttempt::new(last, RetryAction::PushAgain);
-        let first_is_away = |e: NetError| {
-            // If the unreachable store is the primary, report it to the masters. Otherwise bypass it.
-            if chain[0] == config.primary { e.into() } else { again(e.to_string()) }
-        };
-
-        let mut conn = self.conn(chain[0], ConnClass::Bulk).await.map_err(first_is_away)?;
-        if write.kind == WriteKind::Independent {
-            conn = self.conns.spread(chain[0], conn, Transfer::Write);
-        }
-        let passed = self.conns.chain_progress(chain);
-        let patience = self.timeouts_for(&conn, patience);
-
-        let mut answers = vec![];
-        for Fragment { message, payload } in
-            Fragments::new(write.request.id(), config.handle, chain, &write.data)
-        {
-            let sent = self
-                .send_to_store(&conn, config, chain[0], message, vec![payload], Some(passed.clone()))
-                .await;
-            answers.push(sent.map_err(|e| again(e.to_string()))?);
-        }
-
-        for answer in answers {
-            match conn.answer_with_idle_timeout(answer, patience, &passed).await {
-                Ok((ClientChunkReply::Staged, _)) => {}
-                Ok((ClientChunkReply::Refused(refusal), _))
-                    if refusal.code == Code::NotInSession && chain[0] != config.primary =>
-                {
-                    return Err(again(refusal.to_string()));
-                }
-                Ok((ClientChunkReply::Refused(refusal), _)) => return Err(FailedAttempt::refused(refusal)),
-                Ok(_) => return Err(again("an answer that does not fit a push".into())),
-                // Any server of a longer chain can be the one that does not answer.
-                Err(e) if chain.len() > 1 => return Err(again(e.to_string())),
-                Err(e) => return Err(first_is_away(e)),
-            }
-        }
-        Ok(())
-    }
-
-    async fn commit(&self, write: &Write<'_>, config: &ChunkConfig, limit: Duration) -> Attempt<Result<u64>> {
+    async fn commit(&self, write: &Write<'_>, config: &ChunkConfig) -> Attempt<Result<u64>> {
         let RequestTicket { request, lowest_unanswered: lowest } = write.request.ticket();
         let inline = write.inline_checksums.clone();
         let payload = if inline.is_some() { vec![write.data.clone()] } else { vec![] };
@@ -409,7 +344,7 @@ impl ChunkIo {
         let len = write.data.len() as u32;
         let msg = ClientChunk::Write { request, lowest, handle, offset, len, inline, create };
 
-        match self.call_store(config, config.primary, msg, payload, limit).await? {
+        match self.call_store(config, config.primary, msg, payload, WRITE_TIMEOUT).await? {
             ClientChunkReply::Written { offset, .. } => Ok(Ok(offset)),
             ClientChunkReply::Refused(refusal) => {
                 let failure = FailedAttempt::refused(refusal.clone());

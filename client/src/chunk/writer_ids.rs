@@ -1,7 +1,7 @@
 //! The ids under which a client writes to stores. The ids change when the client begins to hold locks,
 //! when a store reports them as fenced (`common::fence`), and when the client fences its own writes.
 
-use crate::support::in_flight::RequestWindow;
+use super::open_writes::OpenWrites;
 use common::fence::WriterIds;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -20,7 +20,7 @@ pub(crate) struct WriterIdentity {
 /// The writes under one set of ids.
 pub(crate) struct WriteSession {
     ids: WriterIds,
-    requests: RequestWindow,
+    requests: OpenWrites,
     last_id_index: AtomicU32,
     _watcher_guard: Option<Box<dyn Send + Sync>>,
 }
@@ -30,7 +30,7 @@ impl WriteSession {
         let _watched = watcher.map(|watcher| watcher(ids));
         Arc::new(WriteSession {
             ids,
-            requests: RequestWindow::of(ids.id(0)),
+            requests: OpenWrites::of(ids.id(0)),
             last_id_index: AtomicU32::new(0),
             _watcher_guard: _watched,
         })
@@ -42,13 +42,13 @@ impl WriteSession {
     }
 
     /// Numbers the writes, so that each takes effect once.
-    pub fn requests(&self) -> &RequestWindow {
+    pub fn requests(&self) -> &OpenWrites {
         &self.requests
     }
 
-    /// A request counter under a fresh client id, for a write that must not hold up the shared window.
-    pub fn separate_requests(&self) -> RequestWindow {
-        RequestWindow::of(self.ids.id(self.last_id_index.fetch_add(1, Ordering::Relaxed).wrapping_add(1)))
+    /// A request counter under a fresh client id, for a write that must not hold up others to its chunk.
+    pub fn separate_requests(&self) -> OpenWrites {
+        OpenWrites::of(self.ids.id(self.last_id_index.fetch_add(1, Ordering::Relaxed).wrapping_add(1)))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Files that are open for reading and writing at any offset. Written data is buffered, and sent when there
 //! is enough of it. `sync` waits until everything is durable, and returns the errors.
 
+mod budget;
 mod extent;
 mod failures;
 mod room;
@@ -16,6 +17,7 @@ use crate::file::known_mtime::KnownMtime;
 use crate::layout::has_chunk_changed;
 use crate::metadata::length_reports::{has_object_metadata, unix_nanos};
 use crate::{CachedStat, Client, ExactStat, Result};
+pub(crate) use budget::WriteMemoryBudget;
 use bytes::{Bytes, BytesMut};
 use client_core::{InFlightLimit, Layout};
 use common::FileId;
@@ -31,24 +33,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime};
 pub(crate) use timer::FlushTimer;
-use tokio::sync::{Mutex, Notify, Semaphore, oneshot};
-
-/// Maximum size of data in flight of all open files of a client, in bytes. Above it, writers wait.
-const IN_FLIGHT_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// How much data in flight one permit of the semaphore stands for.
-const BYTES_PER_PERMIT: usize = 4096;
-
-pub(crate) struct WriteMemoryBudget {
-    buffered_bytes: AtomicUsize,
-    in_flight_permits: Arc<Semaphore>,
-}
-
-impl Default for WriteMemoryBudget {
-    fn default() -> WriteMemoryBudget {
-        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX / BYTES_PER_PERMIT));
-        WriteMemoryBudget { buffered_bytes: AtomicUsize::new(0), in_flight_permits: in_flight }
-    }
-}
+use tokio::sync::{Mutex, Notify, oneshot};
 
 /// A file that tasks share for buffered reads and writes at any offset; [`File`](crate::File) adds a
 /// position. All users see each other's writes, which reach the servers within seconds, or on `sync`.

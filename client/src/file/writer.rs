@@ -6,6 +6,7 @@ use super::holds::OrphanHold;
 use crate::chunk::stream_memory::RequestMemory;
 use crate::masters::unpack;
 use crate::support::boot_time::boot_time;
+use crate::support::user::for_same_user;
 use crate::{CachedStat, Client, Error, Result};
 use bytes::{Bytes, BytesMut};
 use client_core::InFlightLimit;
@@ -224,7 +225,7 @@ impl FileWriter {
         let chunk_bytes = self.chunk_bytes;
         let bytes = data.len() as u64;
         self.window.on_sent(bytes);
-        self.in_flight.spawn(async move {
+        self.in_flight.spawn(for_same_user(async move {
             let began = boot_time();
             let mut written = io.write_chunk(&mut config, Some(offset), data.clone()).await;
             let code = written.as_ref().err().and_then(Error::code);
@@ -234,7 +235,7 @@ impl FileWriter {
             }
             drop(memory);
             EndedWrite { outcome: written.map(|_| config), bytes, began, ended: boot_time() }
-        });
+        }));
     }
 
     /// Waits for one of the writes in flight, and returns the configuration of its chunk. Can be cancelled.

@@ -17,6 +17,16 @@ impl Backoff {
         Backoff { began: Instant::now(), deadline, pause: FIRST_PAUSE }
     }
 
+    pub fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Moves the deadline after an attempt that silence would have ended within `silence_max`. The rest of its
+    /// time was a wait with progress, which does not count.
+    pub fn on_attempt(&mut self, began: Instant, silence_max: Duration) {
+        self.deadline += began.elapsed().saturating_sub(silence_max);
+    }
+
     /// Whether no time would be left for an attempt after the next pause.
     pub fn is_over(&self) -> bool {
         Instant::now() + self.pause >= self.deadline

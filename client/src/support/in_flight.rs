@@ -77,10 +77,6 @@ impl RequestWindow {
 }
 
 impl OpenRequest<'_> {
-    pub fn id(&self) -> RequestId {
-        self.request
-    }
-
     pub fn ticket(&self) -> RequestTicket {
         self.requests.counter.lock().expect("never poisoned").ticket(self.request)
     }

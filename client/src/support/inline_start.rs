@@ -1,10 +1,14 @@
 //! Polls a request's future once on the calling thread, which saves waking another thread until it waits.
 
+use crate::support::user::for_same_user;
+use futures::FutureExt;
 use std::future::Future;
+use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -25,14 +29,15 @@ enum State {
 impl Wake for Continuation {
     fn wake(self: Arc<Continuation>) {
         let mut state = self.state.lock().expect("never poisoned");
-        *state = match std::mem::replace(&mut *state, State::Spawned) {
-            State::FirstPoll | State::Woken => State::Woken,
+        match std::mem::replace(&mut *state, State::Spawned) {
+            State::FirstPoll | State::Woken => *state = State::Woken,
             State::Pending(task) => {
+                // A runtime that has shut down drops the task at once, which can wake it again.
+                drop(state);
                 self.runtime.spawn(task);
-                State::Spawned
             }
-            State::Spawned => State::Spawned,
-        };
+            State::Spawned => {}
+        }
     }
 }
 
@@ -40,6 +45,25 @@ impl Wake for Continuation {
 /// runtime when it is woken.
 pub fn begin(runtime: &Handle, future: impl Future<Output = ()> + Send + 'static) {
     begin_boxed(runtime, Box::pin(future));
+}
+
+/// Like awaiting `work`, but once begun, it goes on while nobody polls the result. So a program that pauses
+/// holds nothing that other requests wait for. Dropping the result cancels the work.
+pub(crate) async fn detached<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
+    let (mut sender, result) = oneshot::channel();
+    let work = for_same_user(Box::pin(work));
+    begin(&Handle::current(), async move {
+        tokio::select! {
+            biased;
+            () = sender.closed() => {}
+            done = AssertUnwindSafe(work).catch_unwind() => drop(sender.send(done)),
+        }
+    });
+    match result.await {
+        Ok(done) => done.unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+        // The runtime is shutting down, and drops the caller, too.
+        Err(_) => std::future::pending().await,
+    }
 }
 
 /// The body of `begin`, which is compiled once for all kinds of requests.
@@ -53,7 +77,10 @@ fn begin_boxed(runtime: &Handle, mut task: Task) {
     let mut state = rest.state.lock().expect("never poisoned");
     match *state {
         State::FirstPoll => *state = State::Pending(task),
-        _ => drop(runtime.spawn(task)),
+        _ => {
+            drop(state);
+            runtime.spawn(task);
+        }
     }
 }
 
@@ -62,7 +89,6 @@ mod tests {
     use super::*;
     use std::thread::{ThreadId, current};
     use std::time::Duration;
-    use tokio::sync::oneshot;
 
     const LIMIT: Duration = Duration::from_secs(10);
 

@@ -15,7 +15,7 @@ pub mod http;
 mod masters;
 mod tls;
 
-pub use connection::conn::{Conn, Payload};
+pub use connection::conn::{Awaited, Conn, Payload};
 pub use connection::dial::Introduction;
 pub use connection::distances::{Distances, growing_timeout};
 pub use connection::error::NetError;
@@ -34,6 +34,7 @@ pub use credentials::credential::{Credential, CredentialFile, Credentials, Plain
 pub use credentials::token::{Token, hash_of};
 pub use host::buffers::Buffer;
 pub use host::private_file::{change_private, write_for_owner_of_directory, write_private};
+pub use host::send_queue::KernelQueue;
 #[doc(hidden)]
 pub use host::task;
 pub use host::tune::{listen, socket, time_namespace, tune};

@@ -395,7 +395,8 @@ impl Masters {
         }
         let rest = || patience.most.saturating_sub(began.elapsed());
         let mut call = std::pin::pin!(async {
-            let answer = leader.enqueue(leader.reserve().await?, &request.message, 0, vec![], None)?;
+            let answer =
+                leader.enqueue(leader.reserve().await?, &request.message, 0, vec![])?.into_receiver();
             request.parse_reply(leader, &answer.await.map_err(|_| leader.closed_error())?)
         });
         let mut answer = leader.receive_progress().wait(patience, &mut call).await;

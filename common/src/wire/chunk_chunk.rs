@@ -257,6 +257,12 @@ pub enum Peer {
 /// With this epoch, `AskCommit` asks any replica for its last record. Earlier builds ignore it.
 pub const ASK_LAST_RECORD: Epoch = Epoch(0);
 
+/// With this index, `PieceStaged` is only a notice that the write moves along the chain. Earlier builds ignore it.
+pub const STILL_STAGING: u16 = u16::MAX;
+/// With this epoch, `Applied` is only a notice that the next record waits for a disk that works. Earlier builds
+/// ignore it.
+pub const STILL_APPLYING: Epoch = Epoch(0);
+
 /// An attempt to add a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct CopyId {
@@ -287,6 +293,14 @@ pub fn copied_at_once(clients: &[Answers]) -> usize {
 }
 
 impl Peer {
+    pub fn still_staging(request: RequestId) -> Peer {
+        Peer::PieceStaged { request, index: STILL_STAGING, refused: None }
+    }
+
+    pub fn still_applying(handle: ChunkHandle) -> Peer {
+        Peer::Applied { handle, epoch: STILL_APPLYING, serial: Serial(0) }
+    }
+
     /// Whether the message carries much data. Such messages have a connection of their own, so that the
     /// others do not wait behind them.
     pub fn is_bulk(&self) -> bool {

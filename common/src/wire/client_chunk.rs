@@ -181,7 +181,15 @@ pub enum ClientChunkReply {
         /// Length of the fork in bytes.
         length: u64,
     },
+    /// No answer, but a notice that these requests of the connection wait in queues that move. Its frame has
+    /// the request number 0, so clients of earlier builds discard it unread.
+    Working {
+        requests: Vec<u64>,
+    },
 }
+
+/// Maximum number of requests in one `ClientChunkReply::Working`.
+pub const NOTICE_REQUESTS_MAX: usize = 1024;
 
 /// Data of a chunk in one of the store's segments. It is a part of a run, which has a checksum for each 4 KiB
 /// counted from the first byte of the run.

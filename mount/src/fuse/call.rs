@@ -13,7 +13,7 @@ use crate::operations::export::ExportedInode;
 use crate::operations::names::NewInode;
 use crate::view::KernelView;
 use crate::view::replies::EntryRequest;
-use client::{Owner, begin, with_ticket};
+use client::{Owner, begin, for_user, with_ticket};
 use common::FileId;
 use fuser::{
     ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock,
@@ -41,6 +41,8 @@ pub struct FuseCall<'a> {
     pub runtime: &'a Handle,
     pub ticket: RequestTicket,
     pub caller: CallingProcess,
+    /// The users of a mount take turns at the stores.
+    pub user: u64,
     pub caller_kind: CallerKind,
     pub exported_inodes: Vec<ExportedInode>,
     pub lock_ticket: Ticket,
@@ -104,6 +106,7 @@ impl Dispatcher {
                 runtime: &self.runtime,
                 ticket,
                 caller,
+                user: req.uid().unwrap_or(u32::MAX).into(),
                 caller_kind,
                 exported_inodes: vec![],
                 lock_ticket: None,
@@ -129,8 +132,9 @@ impl FuseCall<'_> {
     ) {
         let mount = self.mount.clone();
         let ticket = self.ticket;
+        let user = self.user;
         begin(self.runtime, async move {
-            answer(mount).await;
+            for_user(user, answer(mount)).await;
             drop(ticket);
         });
     }

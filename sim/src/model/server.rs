@@ -123,6 +123,7 @@ impl Server {
             Output::Disk(_) => unreachable!("the server's own"),
             // No client in this check reads the validity table.
             Output::Validity(_) => None,
+            Output::Working { .. } | Output::ReadOn(_) => None,
         }
     }
 

@@ -182,6 +182,7 @@ impl World {
             }
             Output::Renewed(renewed) => self.on_renewed(n, renewed),
             Output::SessionOver(session) => self.on_session_over(n, session),
+            Output::Working { .. } | Output::ReadOn(_) => {}
             Output::Validity(_) => unreachable!("the caller handles it"),
             Output::Failed(why) => {
                 panic!("a store reports a failed disk, although disks do not fail here: {why}")

@@ -184,6 +184,9 @@ fn is_found_elsewhere(mutant: Mutant) -> bool {
             | Mutant::PageFileDeletedEarly
             | Mutant::NewSnapshotFormat
             | Mutant::OwnClock
+            | Mutant::WaitEndsByAge
+            | Mutant::NoProgressNotices
+            | Mutant::AdmitsAllWrites
             | Mutant::FlushOvertakesWrite
             | Mutant::FreeUnderQueuedRead
             | Mutant::ReplacedStillServes

@@ -7,6 +7,7 @@ use crate::store::OnWritten;
 use bytes::Bytes;
 use common::erasure::STRIPS_MAX;
 use common::limits::{REPLICATION_MAX, WRITE_BYTES_MAX};
+use common::progress::Wait;
 use common::wire::chunk_chunk::Peer;
 use common::wire::client_chunk::ClientChunkReply;
 use common::{ChunkHandle, Code, Refusal, RequestId, StoreId};
@@ -38,7 +39,9 @@ impl Context {
             // has the fragment.
             known.upstream = Some(upstream);
             known.awaited_store = next;
+            known.wait = Wait::new(self.now);
         } else {
+            self.store.free(self.staged.make_room(self.now, data.len(), request));
             if self.staged.is_full(data.len()) {
                 return self.notify_upstream(request, index, upstream, Some(Code::Busy));
             }
@@ -67,8 +70,10 @@ impl Context {
         self.staged.complete_len(request).and_then(|_| self.staged.waiting_chunk(request))
     }
 
-    /// The next store of the chain has a fragment, together with all later ones, or refuses it.
+    /// The next store of the chain has a fragment, together with all later ones, or refuses it. A notice
+    /// names no fragment, and only counts as progress.
     pub fn on_piece_staged(&mut self, from: StoreId, request: RequestId, index: u16, refused: Option<Code>) {
+        self.staged.on_heard(self.now, from, request);
         let Some(piece) = self.staged.get_mut(request, index).filter(|p| p.awaited_store == Some(from))
         else {
             return;

@@ -66,6 +66,14 @@ impl Context {
         }
     }
 
+    /// The clients whose reads wait for the disk.
+    pub fn reading_clients(&self) -> impl Iterator<Item = ReplyTo> {
+        self.reads.values().filter_map(|(_, reader)| match reader {
+            ReadFor::Client { to, .. } => Some(*to),
+            _ => None,
+        })
+    }
+
     /// Loads the checksum pages for a direct read. `Task::PagesLoaded` follows.
     pub fn load_pages(&mut self, pages: Vec<PageKey>, request: ClientRequest) {
         let job = self.store.load_pages(pages, &mut self.out);

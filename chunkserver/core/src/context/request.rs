@@ -11,7 +11,7 @@ use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::{ChunkHandle, Code, Epoch, Refusal};
 
 /// Where a response goes: the client's connection, and the number of the request on it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReplyTo(pub ConnId, pub u64);
 
 /// A client's request, which may have to wait for its chunk.
@@ -65,6 +65,8 @@ impl ClientRequest {
 
 impl Context {
     pub fn reply(&mut self, ReplyTo(conn, request): ReplyTo, msg: ClientChunkReply) {
+        let is_refused = matches!(msg, ClientChunkReply::Refused(_));
+        self.admission.on_answered(self.now, ReplyTo(conn, request), is_refused);
         self.out.push(Output::Reply { conn, request, msg, data: vec![] });
     }
 

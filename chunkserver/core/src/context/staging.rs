@@ -5,10 +5,15 @@ use crate::context::ReplyTo;
 use crate::store::alloc::Blocks;
 use crate::store::format::{RecordPlace, Run};
 use crate::store::{SpaceClass, Store};
-use common::limits::{PIECE_BYTES_MAX, STAGED_BYTES_MAX, STAGED_MS};
+use common::limits::{CHAIN_SILENT_MS, PIECE_BYTES_MAX, STAGED_BYTES_MAX, STAGED_MS};
+use common::progress::Wait;
 use common::wire::Piece;
 use common::{ChunkHandle, Code, RequestId, Span, StoreId, Time};
 use std::collections::BTreeMap;
+
+/// At the limit, a write that nobody has touched for this time makes room for others. If its client still
+/// wants it, it sends the data again.
+const UNUSED_AFTER: Span = Span::from_ms(1000);
 
 /// The sender of a fragment. It gets a notification when this store and all later ones in the chain have
 /// the fragment.
@@ -37,6 +42,8 @@ pub struct StagedPiece {
     written: bool,
     /// The next store in the chain, until it has the fragment, too.
     pub awaited_store: Option<StoreId>,
+    /// The wait for that store.
+    pub wait: Wait,
     /// The sender, until it has been notified.
     pub upstream: Option<Upstream>,
 }
@@ -44,7 +51,8 @@ pub struct StagedPiece {
 #[derive(Clone, Debug)]
 pub struct StagedWrite {
     total_bytes: u32,
-    staged_at: Time,
+    /// When a fragment last arrived, or moved along the chain.
+    touched_at: Time,
     /// Blocks for the whole write, if there were enough free ones in a row.
     contiguous_blocks: Option<Blocks>,
     /// The chunk whose `Write` waits until the fragments are written.
@@ -74,12 +82,51 @@ impl StagedWrite {
     fn is_complete(&self) -> bool {
         self.has_all_pieces() && self.pieces.values().all(|p| p.written)
     }
+
+    fn is_awaited(&self) -> bool {
+        self.waiting_chunk.is_some() || self.pieces.values().any(|p| !p.written || p.upstream.is_some())
+    }
+
+    /// Counts progress for the fragments that were forwarded to `peer` at `oldest` or later.
+    fn on_progress(&mut self, now: Time, peer: StoreId, oldest: Time) {
+        let is_meant = |p: &&mut StagedPiece| p.awaited_store == Some(peer) && p.wait.began() >= oldest;
+        for piece in self.pieces.values_mut().filter(is_meant) {
+            piece.wait = piece.wait.with_progress(now);
+            self.touched_at = now;
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        self.pieces.values().map(|p| p.piece.len as usize).sum()
+    }
+
+    fn into_blocks(self) -> Vec<Blocks> {
+        match self.contiguous_blocks {
+            Some(all) => vec![all],
+            None => self.pieces.into_values().map(|p| p.blocks).collect(),
+        }
+    }
 }
 
 impl StagedPieces {
     /// Whether this many more bytes would exceed the limit.
     pub fn is_full(&self, more: usize) -> bool {
         self.bytes + more > STAGED_BYTES_MAX
+    }
+
+    /// Removes unused writes until `more` bytes of `request` fit, the oldest first. Returns their blocks.
+    pub fn make_room(&mut self, now: Time, more: usize, request: RequestId) -> Vec<Blocks> {
+        let mut blocks = vec![];
+        while self.is_full(more) {
+            let unused = self.writes.iter().filter(|(id, write)| {
+                **id != request && now.since(write.touched_at) >= UNUSED_AFTER && !write.is_awaited()
+            });
+            let Some((&oldest, _)) = unused.min_by_key(|(_, write)| write.touched_at) else { break };
+            let write = self.writes.remove(&oldest).expect("it was just found");
+            self.bytes -= write.bytes();
+            blocks.extend(write.into_blocks());
+        }
+        blocks
     }
 
     pub fn get_mut(&mut self, request: RequestId, index: u16) -> Option<&mut StagedPiece> {
@@ -108,7 +155,7 @@ impl StagedPieces {
                 .or_else(|| store.allocate_contiguous(total));
             StagedWrite {
                 total_bytes: total,
-                staged_at: now,
+                touched_at: now,
                 contiguous_blocks,
                 waiting_chunk: None,
                 pieces: BTreeMap::new(),
@@ -133,7 +180,10 @@ impl StagedPieces {
         };
 
         self.bytes += piece.len as usize;
-        let held = StagedPiece { piece, blocks, written: false, awaited_store, upstream: Some(upstream) };
+        write.touched_at = now;
+        let wait = Wait::new(now);
+        let held =
+            StagedPiece { piece, blocks, written: false, awaited_store, wait, upstream: Some(upstream) };
         write.pieces.insert(index, held);
         Ok(blocks)
     }
@@ -203,13 +253,42 @@ impl StagedPieces {
         RecordPlace::Runs(runs)
     }
 
+    /// The next store of a chain has mentioned a write.
+    pub fn on_heard(&mut self, now: Time, peer: StoreId, request: RequestId) {
+        if let Some(write) = self.writes.get_mut(&request) {
+            write.on_progress(now, peer, Time(0));
+        }
+    }
+
+    /// What was forwarded to a store since `oldest` is still on its way, and moves.
+    pub fn on_backlog(&mut self, now: Time, peer: StoreId, oldest: Time) {
+        self.writes.values_mut().for_each(|write| write.on_progress(now, peer, oldest));
+    }
+
+    /// The senders of the fragments that are not confirmed yet.
+    pub fn senders(&self) -> impl Iterator<Item = (RequestId, Upstream)> {
+        self.writes
+            .iter()
+            .flat_map(|(id, write)| write.pieces.values().filter_map(|p| Some((*id, p.upstream?))))
+    }
+
+    /// Like `abort_chains_through`, for the fragments whose next store makes no progress.
+    pub fn abort_silent_chains(&mut self, now: Time) -> Vec<(RequestId, u16, Upstream)> {
+        let limit = Span::from_ms(CHAIN_SILENT_MS);
+        self.abort_chains(|piece| piece.awaited_store.is_some() && now >= piece.wait.silent_from() + limit)
+    }
+
     /// Stops waiting for an unreachable store. Returns the senders that must be notified that the chain has
     /// failed.
     pub fn abort_chains_through(&mut self, peer: StoreId) -> Vec<(RequestId, u16, Upstream)> {
+        self.abort_chains(|piece| piece.awaited_store == Some(peer))
+    }
+
+    fn abort_chains(&mut self, is_broken: impl Fn(&StagedPiece) -> bool) -> Vec<(RequestId, u16, Upstream)> {
         let mut senders = vec![];
         for (request, write) in &mut self.writes {
             for (index, piece) in &mut write.pieces {
-                if piece.awaited_store == Some(peer) {
+                if is_broken(piece) {
                     piece.awaited_store = None;
                     senders.extend(piece.upstream.take().map(|up| (*request, *index, up)));
                 }
@@ -229,19 +308,16 @@ impl StagedPieces {
         senders
     }
 
-    /// Removes writes whose `Write` has not arrived within `STAGED_MS`, and returns their blocks. Those with
+    /// Removes writes that nobody has touched for `STAGED_MS`, and returns their blocks. Those with
     /// data that is still being written stay, since their blocks cannot be reused yet.
     pub fn expire(&mut self, now: Time) -> Vec<Blocks> {
         let old = |w: &StagedWrite| {
-            w.staged_at + Span::from_ms(STAGED_MS) <= now && w.pieces.values().all(|p| p.written)
+            w.touched_at + Span::from_ms(STAGED_MS) <= now && w.pieces.values().all(|p| p.written)
         };
         let mut blocks = vec![];
         for (_, write) in self.writes.extract_if(.., |_, write| old(write)) {
-            self.bytes -= write.pieces.values().map(|p| p.piece.len as usize).sum::<usize>();
-            match write.contiguous_blocks {
-                Some(all) => blocks.push(all),
-                None => blocks.extend(write.pieces.into_values().map(|p| p.blocks)),
-            }
+            self.bytes -= write.bytes();
+            blocks.extend(write.into_blocks());
         }
         blocks
     }

@@ -31,6 +31,8 @@ pub(crate) enum Timer {
     ReportCorrupt(ChunkHandle),
     /// Some clients have been idle for so long that their cached replies can be evicted.
     ExpireClients(ChunkHandle),
+    /// The store looks at all who wait for it (`node/flow.rs`).
+    ReviewWaits,
     /// The mover or the compaction may take its next step.
     MoverStep,
     /// The masters have not answered the request to switch the chunk from replicas to strips.
@@ -56,6 +58,7 @@ impl Timer {
                 | ForkStep(_)
                 | Retransmit(_)
                 | ExpireClients(_)
+                | ReviewWaits
                 | MoverStep
                 | RetrySwitch(_)
                 | JobStep(_)

@@ -13,7 +13,7 @@ use crate::store::OnDurable;
 use crate::upkeep::ReplyId;
 use bytes::Bytes;
 use common::wire::ChunkConfig;
-use common::wire::chunk_chunk::{ASK_LAST_RECORD, Peer};
+use common::wire::chunk_chunk::{ASK_LAST_RECORD, Peer, STILL_APPLYING};
 use common::{ChunkHandle, Code, Epoch, Serial, StoreId};
 
 impl Node {
@@ -39,6 +39,9 @@ impl Node {
             Peer::Apply { handle, epoch, op, after, inline, committed, create } => {
                 let write = QueuedApply { op, from, inline: inline.map(|piece| (piece, data)) };
                 self.on_apply(handle, Apply { write, epoch, prev_origin: after, committed }, create)
+            }
+            Peer::Applied { handle, epoch: STILL_APPLYING, .. } => {
+                self.with_primary(handle, |primary, _, cx| primary.on_still_applying(from, cx))
             }
             Peer::Applied { handle, epoch, serial } => self.with_primary(handle, |primary, chunk, cx| {
                 primary.on_applied(chunk, from, epoch, serial, cx)

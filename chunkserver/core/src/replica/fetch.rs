@@ -51,6 +51,12 @@ impl Chunk {
     pub fn is_fetching(&self) -> bool {
         self.fetch.is_some()
     }
+
+    /// The last durable record, if the next one waits for nothing but this store's disk.
+    pub fn awaits_disk_after(&self) -> Option<Serial> {
+        let is_flushing = self.durable < self.state.last_point().1;
+        (is_flushing || self.fetch.as_ref().is_some_and(|fetch| fetch.writing)).then_some(self.durable)
+    }
 }
 
 impl ChunkMut<'_> {

@@ -236,7 +236,7 @@ impl Group {
                 Output::Renewed(_) => self.print(format!("{id} -> masters"), "done"),
                 Output::SessionOver(_) => panic!("{id} ends its lease, although its disk does not stall"),
                 Output::Failed(why) => panic!("{id}: {why}"),
-                Output::Validity(_) => {}
+                Output::Validity(_) | Output::Working { .. } | Output::ReadOn(_) => {}
             }
         }
     }

@@ -178,7 +178,7 @@ pub fn reply(msg: &ClientChunkReply, bytes: &[u8]) -> String {
         ClientChunkReply::Forked { length } => format!("cloned, {length} bytes"),
         ClientChunkReply::Refused(refusal) => format!("refused: {}", refusal.code.name()),
         ClientChunkReply::Stat { length, .. } => format!("{length} bytes are committed"),
-        ClientChunkReply::Located { .. } => format!("{msg:?}"),
+        ClientChunkReply::Located { .. } | ClientChunkReply::Working { .. } => format!("{msg:?}"),
     }
 }
 

@@ -1,12 +1,13 @@
 //! Sends the buffered data of an open file to its chunks, and waits for the writes in flight.
 
-use super::{BYTES_PER_PERMIT, FileState, OpenFile};
+use super::{FileState, OpenFile};
 use crate::chunk::write::locks_lost_refusal;
 use crate::layout::has_chunk_changed;
 use crate::masters::lock_ticket::with_ticket;
 use crate::support::backoff::FIRST_PAUSE;
 use crate::support::boot_time::boot_time;
 use crate::support::inline_start::begin;
+use crate::support::user::for_same_user;
 use crate::{Error, Result};
 use bytes::Bytes;
 use common::limits::{INLINE_BYTES_MAX, WRITE_BYTES_MAX};
@@ -46,10 +47,10 @@ impl OpenFile {
     /// `write_errors`.
     ///
     /// # Errors
-    /// Writes are still in flight after the request timeout.
+    /// Persistent writes are still in flight after the request timeout.
     pub(super) async fn drain(&self, state: &mut FileState) -> Result<()> {
         // Keep the data in the buffer until it can be sent, so that a timeout does not lose it.
-        while state.must_wait(&(state.buffer_offset..state.buffer_end())) {
+        while self.must_wait(state, &(state.buffer_offset..state.buffer_end())) {
             self.wait_for_write_or_timeout(state).await?;
         }
         // `send` records its error in `write_errors`.
@@ -58,6 +59,12 @@ impl OpenFile {
             self.wait_for_write_or_timeout(state).await?;
         }
         Ok(())
+    }
+
+    /// Whether a write of this file must end before this range is sent.
+    fn must_wait(&self, state: &FileState, range: &Range<u64>) -> bool {
+        let is_scarce = || self.client.inner.write_budget.is_scarce(range.end.saturating_sub(range.start) as usize);
+        state.must_wait(range) || !state.in_flight_ranges.is_empty() && is_scarce()
     }
 
     /// Sends the buffer. An error also goes into `write_errors`, since the data may be from earlier calls.
@@ -93,7 +100,7 @@ impl OpenFile {
 
                 // Wait before choosing the chunk, since writes in flight can change the layout.
                 let most = at..at + data.len().min(WRITE_BYTES_MAX) as u64;
-                while state.must_wait(&most) {
+                while self.must_wait(state, &most) {
                     self.wait_for_write(state).await;
                 }
                 self.layout(state).await?;
@@ -126,10 +133,7 @@ impl OpenFile {
                     layout.set_last_length(range.end - start);
                 }
 
-                let units = part.len().div_ceil(BYTES_PER_PERMIT) as u32;
-                let room =
-                    self.client.inner.write_budget.in_flight_permits.clone().acquire_many_owned(units).await;
-                let room = room.expect("it is never closed");
+                let room = self.client.inner.write_budget.take(part.len()).await;
                 state.in_flight_ranges.push(range.clone());
                 state.window.on_sent(range.end - range.start);
 
@@ -166,6 +170,7 @@ impl OpenFile {
                 };
 
                 // Sending a large write takes time, so another thread does it.
+                let write = for_same_user(write);
                 let runtime = Handle::current();
                 if is_small { begin(&runtime, write) } else { drop(runtime.spawn(write)) }
             }
@@ -219,11 +224,13 @@ impl OpenFile {
         Ok(None)
     }
 
-    /// Waits for one write to end, up to the request timeout.
+    /// Waits for one write to end, up to the request timeout. That is an error only for persistent writes.
+    /// Others end by themselves when they have made no progress for so long.
     async fn wait_for_write_or_timeout(&self, state: &mut FileState) -> Result<()> {
         let limit = self.client.time_limit();
         match timeout(limit, state.in_flight.next()).await {
             Ok(done) => self.on_write_ended(state, done).await,
+            Err(_) if self.persist_guards.load(Ordering::Acquire) == 0 => {}
             Err(_) => {
                 let action = format!("write to {}", self.file);
                 let ms = limit.as_millis() as u64;

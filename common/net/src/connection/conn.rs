@@ -9,15 +9,18 @@ use crate::connection::serve::HELLO_TIMEOUT;
 use crate::connection::stream::ReadHalf;
 use crate::{Credential, Credentials, Expected, Frame, NetError, Patience, Progress, ReadFrame, read_frame};
 use bytes::Bytes;
+use common::limits::INLINE_BYTES_MAX;
+use common::progress::Pipeline;
 use common::round_trip::RoundTrip;
+use common::wire::client_chunk::ClientChunkReply;
 use common::wire::frame::Kind;
 use common::wire::{self, Caller, Encoded, Message};
-use common::{ClusterId, Code, PeerIdentity, Refusal};
+use common::{ClusterId, Code, PeerIdentity, Refusal, Span, Time};
 use futures::future::BoxFuture;
-use std::collections::HashMap;
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
 /// Capacity of a connection's send queue. Senders wait while it is full.
@@ -29,9 +32,23 @@ fn timeout_error(addr: &str, limit: Duration) -> NetError {
 
 /// The payload of a frame, in parts.
 pub type Payload = Vec<Bytes>;
-/// In-flight requests by number, each with its reply channel and an optional `Progress` to update on the
-/// reply.
-type PendingRequests = Mutex<Option<HashMap<u64, (oneshot::Sender<Frame>, Option<Progress>)>>>;
+type PendingRequests = Pipeline<oneshot::Sender<Frame>>;
+
+/// A request that was sent.
+pub struct Awaited {
+    number: u64,
+    answer: oneshot::Receiver<Frame>,
+}
+
+impl Awaited {
+    pub fn into_receiver(self) -> oneshot::Receiver<Frame> {
+        self.answer
+    }
+}
+
+fn span(time: Duration) -> Span {
+    Span(time.as_nanos() as u64)
+}
 
 struct ConnState {
     addr: String,
@@ -42,7 +59,12 @@ struct ConnState {
     credential: Option<Arc<Credential>>,
     next_request: AtomicU64,
     /// `None` once the connection is gone.
-    pending: PendingRequests,
+    pending: Mutex<Option<PendingRequests>>,
+    /// The zero of the times in `pending`.
+    opened_at: Instant,
+    /// Held while a large request gets its number and its place in the queue, so that their orders agree.
+    large_order: Mutex<()>,
+    socket: Weak<TcpStream>,
     last_refusal: Mutex<Option<Refusal>>,
     /// The latest snapshot number seen on any connection of this caller.
     last_snapshot: Arc<AtomicU64>,
@@ -54,6 +76,34 @@ struct ConnState {
     rtt: Option<SharedRtt>,
     uploads: Uploads,
     writer: FrameWriter,
+}
+
+impl ConnState {
+    fn now(&self) -> Time {
+        Time(0) + span(self.opened_at.elapsed())
+    }
+
+    /// Looks at the requests with all progress until now. `None` if the connection is gone.
+    fn with_pending<T>(&self, look: impl FnOnce(&PendingRequests, Time) -> T) -> Option<T> {
+        let now = self.now();
+        let mut pending = self.pending.lock().expect("never poisoned");
+        let pending = pending.as_mut()?;
+        pending.on_moved(now - span(self.last_received.quiet().min(self.uploads.progress().quiet())));
+        Some(look(pending, now))
+    }
+
+    /// Handles a frame with the request number 0, which is no reply.
+    fn on_unrequested(&self, frame: &Frame) {
+        if frame.header.kind == Kind::Refused {
+            // It carries the peer's reason for closing the connection.
+            *self.last_refusal.lock().expect("never poisoned") = wire::decode(&frame.body).ok();
+        } else if frame.header.kind == Kind::ClientChunkReply
+            && let Ok(ClientChunkReply::Working { requests }) = wire::decode(&frame.body)
+            && let Some(pending) = &mut *self.pending.lock().expect("never poisoned")
+        {
+            requests.into_iter().for_each(|request| pending.on_notice(self.now(), request));
+        }
+    }
 }
 
 /// A connection. Clones share it, and it closes when the last one is dropped.
@@ -163,7 +213,10 @@ impl Conn {
             is_local: is_near,
             credential,
             next_request: AtomicU64::new(1),
-            pending: Mutex::new(Some(HashMap::new())),
+            pending: Mutex::new(Some(Pipeline::default())),
+            opened_at: Instant::now(),
+            large_order: Mutex::default(),
+            socket: Arc::downgrade(read.socket()),
             last_refusal: Mutex::new(None),
             last_snapshot: who.snapshot.clone(),
             last_received,
@@ -226,21 +279,25 @@ impl Conn {
 
     /// Number of unanswered requests.
     pub fn waiting(&self) -> usize {
-        self.shared.pending.lock().expect("never poisoned").as_ref().map_or(0, HashMap::len)
+        self.shared.pending.lock().expect("never poisoned").as_ref().map_or(0, Pipeline::len)
     }
 
-    /// How long requests have been waiting while no data has arrived, and no backlog has moved.
+    /// How long requests have been waiting without any sign of progress.
     pub fn silent_for(&self) -> Duration {
-        match self.waiting() {
-            0 => Duration::ZERO,
-            _ => self.quiet(&self.shared.last_received).min(self.shared.busy_since.quiet()),
+        if self.waiting() == 0 {
+            return Duration::ZERO;
         }
+        let silence = self.shared.with_pending(|pending, now| now.since(pending.silent_from()));
+        Duration::from_nanos(silence.unwrap_or_default().0).min(self.shared.busy_since.quiet())
     }
 
-    /// The time since `progress`, or since a slow link last carried some of the requests. No answer can be
-    /// expected to a request that is still on its way.
-    fn quiet(&self, progress: &Progress) -> Duration {
-        progress.quiet().min(self.shared.uploads.progress().quiet())
+    /// Keeps the kernel from ending the connection because the server has not read from it for a minute. The
+    /// caller must send nothing on it that would do harm if it arrived much later.
+    pub fn allow_long_queue(&self) {
+        if let Some(socket) = self.shared.socket.upgrade() {
+            // A unix socket has no such limit.
+            let _ = socket2::SockRef::from(&*socket).set_tcp_user_timeout(None);
+        }
     }
 
     /// Whether `other` is a clone of this connection.
@@ -271,8 +328,8 @@ impl Conn {
         limit: Duration,
     ) -> BoxFuture<'a, Result<Frame, NetError>> {
         Box::pin(async move {
-            let answer = self.enqueue(self.reserve().await?, message, epoch, payload, None)?;
-            self.receive(answer, limit).await
+            let answer = self.enqueue(self.reserve().await?, message, epoch, payload)?;
+            self.receive(answer.answer, limit).await
         })
     }
 
@@ -283,18 +340,17 @@ impl Conn {
         epoch: u64,
         payload: Payload,
     ) -> Result<oneshot::Receiver<Frame>, NetError> {
-        self.send_with_progress(message, epoch, payload, None).await
+        Ok(self.send_awaited(message, epoch, payload).await?.answer)
     }
 
-    /// Like `send`, and records the reply's arrival in `progress`, even if the caller has timed out by then.
-    pub async fn send_with_progress<M: Message>(
+    /// Like `send`, for `answer_while_moving`.
+    pub async fn send_awaited<M: Message>(
         &self,
         message: &M,
         epoch: u64,
         payload: Payload,
-        progress: Option<Progress>,
-    ) -> Result<oneshot::Receiver<Frame>, NetError> {
-        self.enqueue(self.reserve().await?, &Encoded::new(message), epoch, payload, progress)
+    ) -> Result<Awaited, NetError> {
+        self.enqueue(self.reserve().await?, &Encoded::new(message), epoch, payload)
     }
 
     /// Waits for space in the send queue.
@@ -308,8 +364,10 @@ impl Conn {
         message: &Encoded,
         epoch: u64,
         payload: Payload,
-        progress: Option<Progress>,
-    ) -> Result<oneshot::Receiver<Frame>, NetError> {
+    ) -> Result<Awaited, NetError> {
+        let len = payload.iter().map(|part| part.len()).sum();
+        let _in_order =
+            (len > INLINE_BYTES_MAX).then(|| self.shared.large_order.lock().expect("never poisoned"));
         let request = self.shared.next_request.fetch_add(1, Ordering::Relaxed);
         let (tx, rx) = oneshot::channel();
         // Write the frame directly if there is no other frame to batch it with. A thread outside the runtime
@@ -319,19 +377,18 @@ impl Conn {
                 if pending.is_empty() {
                     self.shared.busy_since.record();
                 }
-                pending.insert(request, (tx, progress));
+                pending.on_sent(self.shared.now(), request, tx);
                 pending.len() == 1 || tokio::task::try_id().is_none()
             }
             None => return Err(self.closed_error()),
         };
-        let len = payload.iter().map(|p| p.len()).sum();
         let frame = message.frame(self.shared.cluster, request, epoch, len);
         let head = wire::with_snapshot(frame, self.shared.last_snapshot.load(Ordering::Acquire));
         self.shared.writer.put(slot, QueuedFrame { head: head.into(), payload }, alone);
         if len > 0 {
             self.shared.uploads.on_queued();
         }
-        Ok(rx)
+        Ok(Awaited { number: request, answer: rx })
     }
 
     /// Waits for an answer and decodes it.
@@ -343,38 +400,44 @@ impl Conn {
         self.decode(self.receive(answer, limit).await?)
     }
 
+    /// `limit` is the timeout for a local network. A slow link may only show during the wait, so it is scaled
+    /// again whenever it expires.
     async fn receive(&self, answer: oneshot::Receiver<Frame>, limit: Duration) -> Result<Frame, NetError> {
-        let patience = Patience { quiet: limit, most: limit };
-        self.receive_while_moving(answer, patience, self.shared.uploads.progress()).await
-    }
-
-    /// `floors` are the timeouts for a local network. A slow link may only show during the wait, so they are
-    /// scaled again whenever one expires.
-    async fn receive_while_moving(
-        &self,
-        answer: oneshot::Receiver<Frame>,
-        floors: Patience,
-        progress: &Progress,
-    ) -> Result<Frame, NetError> {
         let patience = || {
             let round_trip = self.round_trip();
-            Patience {
-                quiet: round_trip.for_transfer(floors.quiet),
-                most: round_trip.for_backlog(floors.most),
-            }
+            Patience { quiet: round_trip.for_transfer(limit), most: round_trip.for_backlog(limit) }
         };
-        let answer = wait_while_moving(patience, || self.quiet(progress), answer).await;
+        let answer = wait_while_moving(patience, || self.shared.uploads.progress().quiet(), answer).await;
         answer.ok_or_else(|| timeout_error(self.addr(), patience().quiet))?.map_err(|_| self.closed_error())
     }
 
-    /// Like `answer`, but waits as long as there is progress, within the limits of `patience`.
-    pub async fn answer_with_idle_timeout<R: Message>(
+    /// Like `answer`, but waits for as long as there is progress. `floors.most` counts only while the server has
+    /// the request, and says nothing about it (`Pipeline::fails_at`).
+    pub async fn answer_while_moving<R: Message>(
         &self,
-        answer: oneshot::Receiver<Frame>,
-        patience: Patience,
-        progress: &Progress,
+        request: Awaited,
+        floors: Patience,
     ) -> Result<(R, Frame), NetError> {
-        self.decode(self.receive_while_moving(answer, patience, progress).await?)
+        self.decode(self.receive_while_moving(request, floors).await?)
+    }
+
+    async fn receive_while_moving(&self, request: Awaited, floors: Patience) -> Result<Frame, NetError> {
+        let Awaited { number, mut answer } = request;
+        let mut wait = floors.quiet;
+        loop {
+            if let Ok(frame) = tokio::time::timeout(wait, &mut answer).await {
+                return frame.map_err(|_| self.closed_error());
+            }
+            let [quiet, most] =
+                [floors.quiet, floors.most].map(|floor| self.round_trip().for_transfer(floor));
+            let left = self.shared.with_pending(|pending, now| {
+                Some(pending.fails_at(number, span(quiet), span(most))?.since(now))
+            });
+            wait = left.flatten().map_or(quiet, |left| Duration::from_nanos(left.0)).min(floors.quiet);
+            if wait.is_zero() {
+                return Err(timeout_error(self.addr(), quiet));
+            }
+        }
     }
 
     fn decode<R: Message>(&self, frame: Frame) -> Result<(R, Frame), NetError> {
@@ -428,14 +491,13 @@ async fn read_answers(mut read: ReadHalf, shared: &ConnState) {
     while let ReadFrame::Frame(frame) = read_frame(&mut read).await {
         read.on_frame_end();
         shared.last_snapshot.fetch_max(frame.header.snapshot, Ordering::AcqRel);
-        if frame.header.request == 0 && frame.header.kind == Kind::Refused {
-            // Request number 0 is not a reply: it carries the peer's reason for closing the connection.
-            *shared.last_refusal.lock().expect("never poisoned") = wire::decode(&frame.body).ok();
+        if frame.header.request == 0 {
+            shared.on_unrequested(&frame);
             continue;
         }
         let waiter = match &mut *shared.pending.lock().expect("never poisoned") {
             Some(pending) => {
-                let waiter = pending.remove(&frame.header.request);
+                let waiter = pending.on_answer(shared.now(), frame.header.request);
                 // The request was sent no earlier than `busy_since`, which cannot change while this lock is
                 // held.
                 if let Some(distance) = shared.rtt.as_ref().filter(|_| waiter.is_some()) {
@@ -445,10 +507,7 @@ async fn read_answers(mut read: ReadHalf, shared: &ConnState) {
             }
             None => break,
         };
-        if let Some((waiter, progress)) = waiter {
-            if let Some(progress) = progress {
-                progress.record();
-            }
+        if let Some(waiter) = waiter {
             // If the caller has given up, nobody needs the answer.
             let _ = waiter.send(frame);
         }

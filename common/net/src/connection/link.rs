@@ -2,7 +2,7 @@
 //! conclusions.
 
 use crate::Progress;
-use crate::host::send_queue::SendQueue;
+use crate::host::send_queue::KernelQueue;
 use common::Time;
 use common::link_pace::LinkPace;
 use std::net::TcpStream;
@@ -87,27 +87,27 @@ impl Uploads {
         self.queued.notify_one();
     }
 
-    /// When a slow link last carried a part of the connection's backlog.
+    /// When the link last carried a part of the connection's backlog.
     pub fn progress(&self) -> &Progress {
         &self.progress
     }
 
     /// Watches the socket whenever it has data to send. Ends if the socket does not use TCP.
     pub async fn watch(&self, socket: &TcpStream, link: &Link) -> std::io::Result<()> {
-        let mut before = SendQueue::of(socket)?;
+        let mut before = KernelQueue::of(socket)?;
         loop {
             self.queued.notified().await;
             let mut awaited_since = None;
             loop {
                 tokio::time::sleep(SEND_QUEUE_INTERVAL).await;
-                let queue = SendQueue::of(socket)?;
+                let queue = KernelQueue::of(socket)?;
                 let now = link.now();
                 let moved = queue.acknowledged_bytes.saturating_sub(before.acknowledged_bytes);
                 // Unless some of the earlier data still waits, the link may have been idle meanwhile.
                 let since = awaited_since.filter(|_| moved < before.waiting_bytes);
                 if moved > 0 {
                     link.paces.lock().expect("never poisoned").outgoing.on_moved(now, moved, since);
-                    if since.is_some() && !link.delay().is_zero() {
+                    if since.is_some() {
                         self.progress.record();
                     }
                 }

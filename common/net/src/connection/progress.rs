@@ -45,11 +45,6 @@ impl Progress {
             .saturating_sub(Duration::from_micros(self.0.offset_us.load(Ordering::Relaxed)))
     }
 
-    /// Whether there are other clones.
-    pub fn is_shared(&self) -> bool {
-        Arc::strong_count(&self.0) > 1
-    }
-
     /// Waits for a future. Returns `None` if either timeout of `patience` expires first.
     pub async fn wait<T>(&self, patience: Patience, what: impl Future<Output = T>) -> Option<T> {
         wait_while_moving(|| patience, || self.quiet(), what).await

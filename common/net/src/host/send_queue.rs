@@ -3,25 +3,24 @@
 #![expect(unsafe_code, reason = "neither `rustix` nor `socket2` offers these two calls")]
 
 use std::io;
-use std::net::TcpStream;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 
 /// The position of `tcpi_bytes_acked` in Linux's `struct tcp_info`, in words of 8 bytes. The C libraries'
 /// copies of that struct end before it.
 const BYTES_ACKED_WORD: usize = 15;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SendQueue {
+pub struct KernelQueue {
     /// What the other host has acknowledged since the connection began.
     pub acknowledged_bytes: u64,
     /// What was written to the socket, and is not acknowledged yet.
     pub waiting_bytes: u64,
 }
 
-impl SendQueue {
+impl KernelQueue {
     /// Fails if the socket does not use TCP.
-    pub fn of(socket: &TcpStream) -> io::Result<SendQueue> {
-        let fd = socket.as_raw_fd();
+    pub fn of(socket: &impl AsFd) -> io::Result<KernelQueue> {
+        let fd = socket.as_fd().as_raw_fd();
         let mut info = [0_u64; BYTES_ACKED_WORD + 1];
         let mut len = size_of_val(&info) as libc::socklen_t;
         let mut waiting: libc::c_int = 0;
@@ -35,6 +34,6 @@ impl SendQueue {
         if has_failed {
             return Err(io::Error::last_os_error());
         }
-        Ok(SendQueue { acknowledged_bytes: info[BYTES_ACKED_WORD], waiting_bytes: waiting as u64 })
+        Ok(KernelQueue { acknowledged_bytes: info[BYTES_ACKED_WORD], waiting_bytes: waiting as u64 })
     }
 }

@@ -8,10 +8,11 @@ pub(super) struct Follower {
     pub store: StoreId,
     /// All records up to this one are durable on the replica.
     pub acked: Serial,
-    /// The last fragment that the replica fetched from this store, and when. A replica that keeps fetching
-    /// new fragments does not count as silent.
+    /// The furthest fragment that the replica has fetched from this store, and when it last asked for one.
     pub fetched_fragment: (Serial, u16),
     pub fetched_at: Time,
+    /// The last sign of progress that was no acknowledgement.
+    pub heard_at: Time,
     /// When the replica was probed for liveness because another replica is late (`probe_other_replicas`).
     pub probed_at: Option<Time>,
     /// The replica had no space for a record, and gets it again after `RETRANSMIT_MS`.
@@ -71,7 +72,7 @@ impl Followers {
     pub fn on_commit(&mut self) {
         for follower in &mut self.all {
             follower.fetched_fragment = (Serial(0), 0);
-            follower.fetched_at = Time(0);
+            follower.heard_at = Time(0);
             follower.probed_at = None;
         }
     }

@@ -2,10 +2,11 @@
 //! they lack, and reports them to the masters, which decide whether to remove them.
 
 use super::takeover::TakeoverPhase;
-use crate::context::{Context, Timer};
+use crate::context::{Context, ReplyTo, Timer};
 use crate::io::QueryKind;
 use crate::replica::{Chunk, ChunkMut, Primary, ReplicaMut};
 use common::limits::{APPLY_TIMEOUT_MS, BUSY_TIMEOUT_MS};
+use common::progress::Wait;
 use common::{Code, Epoch, Serial, Span, StoreId, Time};
 
 /// Requests to the masters and messages of a takeover are repeated after this time, in milliseconds.
@@ -30,12 +31,41 @@ impl Primary {
 
     /// The deadline for a replica's acknowledgement, after which the replica counts as silent.
     fn ack_deadline(&self, member: StoreId, cx: &Context) -> Time {
-        let fetched = self.followers.get(member).map_or(Time(0), |follower| follower.fetched_at);
-        let here = self.progress_at.max(fetched);
+        let heard_at = self.followers.get(member).map_or(Time(0), |follower| follower.heard_at);
+        let here = Wait::new(self.progress_at).with_progress(heard_at).silent_from();
         let anywhere = cx.peers.progress_at.get(&member).copied().unwrap_or_default();
         // A replica that makes progress with other chunks is only busy, and gets more time.
         let silent_at = here.max(anywhere) + Span::from_ms(APPLY_TIMEOUT_MS);
         silent_at.min(here + Span::from_ms(BUSY_TIMEOUT_MS))
+    }
+
+    /// A secondary says that the next record waits for its disk, and that this works.
+    pub fn on_still_applying(&mut self, from: StoreId, cx: &mut Context) {
+        if let Some(follower) = self.followers.get_mut(from) {
+            follower.heard_at = cx.now;
+            cx.peers.progress_at.insert(from, cx.now);
+        }
+    }
+
+    /// A replica is not silent while the record, or the data that it has asked for, is on its way to it.
+    pub fn on_backlog(&mut self, member: StoreId, is_bulk: bool, oldest: Time, now: Time) {
+        let Some(follower) = self.followers.get_mut(member) else { return };
+        let sent_by = if is_bulk { follower.fetched_at } else { self.progress_at };
+        if sent_by > Time(0) && sent_by >= oldest {
+            follower.heard_at = now;
+        }
+    }
+
+    /// The clients that wait for a commit, unless a replica has fallen silent.
+    pub fn moving_writers(&self, chunk: &Chunk, cx: &Context) -> Vec<ReplyTo> {
+        let is_late = |member: StoreId| {
+            self.followers.acked(member) < chunk.state.last_point().1
+                && cx.now >= self.ack_deadline(member, cx)
+        };
+        if !self.is_serving() || chunk.other_replicas(cx.id).any(is_late) {
+            return vec![];
+        }
+        self.write_waiters.values().flatten().map(|writer| writer.reply_to()).collect()
     }
 
     /// Checks which replicas have not answered in time, and reports one of them.
@@ -107,11 +137,11 @@ impl Primary {
     /// Counts a replica's fetch of a new fragment as progress: the request shows that the previous fragment
     /// arrived. A repeated request does not count.
     pub fn on_fetch(&mut self, from: StoreId, serial: Serial, index: u16, now: Time) {
-        if let Some(follower) = self.followers.get_mut(from).filter(|_| index > 0)
-            && follower.fetched_fragment < (serial, index)
-        {
+        let Some(follower) = self.followers.get_mut(from) else { return };
+        follower.fetched_at = now;
+        if index > 0 && follower.fetched_fragment < (serial, index) {
             follower.fetched_fragment = (serial, index);
-            follower.fetched_at = now;
+            follower.heard_at = now;
         }
     }
 

@@ -1,0 +1,257 @@
+//! Decides when the data of a client's write may enter the cluster. The store takes as much as its chains and
+//! replicas confirm in a short time, whether a link or a disk is their limit. Other writes are held, and their
+//! connections take turns.
+//!
+//! Only clients are held. What another store sends is always taken, since chains form cycles.
+
+use crate::context::{ClientRequest, ReplyTo, piece_len};
+use crate::io::ConnId;
+use common::fair::FairQueue;
+use common::limits::{
+    BLOCK_BYTES, CHUNK_ANSWERS_MS, CLIENT_RETRY_MS, INLINE_BYTES_MAX, PIECE_BYTES_MAX, STAGED_BYTES_MAX,
+    STAGED_MS, WRITE_BYTES_MAX,
+};
+use common::window::Window;
+use common::wire::client_chunk::ClientChunk;
+use common::{Mutant, Span, Time};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Hard disks need a queue of this length to write whole runs.
+const PUSH_HORIZON: Span = Span::from_ms(200);
+/// Small writes share their connections with the acknowledgements of all chunks.
+const INLINE_HORIZON: Span = Span::from_ms(100);
+/// A connection is not read while this much of it is held.
+const HELD_BYTES_MAX: u64 = PIECE_BYTES_MAX as u64;
+/// So many connections may be in the middle of a write. Otherwise a crowd could fill the space for staged data
+/// with beginnings. The other stores of a chain stage as much here.
+const UNFINISHED_MAX: usize = STAGED_BYTES_MAX / WRITE_BYTES_MAX / 4;
+/// A held `Write` may be a repetition, which must reach its chunk while that remembers the first answer.
+const INLINE_HELD_MAX: Span = Span::from_ms((CHUNK_ANSWERS_MS - CLIENT_RETRY_MS) / 2);
+
+/// The writes of one size: small ones never wait behind streams.
+#[derive(Clone, Debug)]
+struct Gate {
+    window: Window,
+    /// The requests in the window, with their weights.
+    admitted: BTreeMap<ReplyTo, u64>,
+    held: FairQueue<ConnId, (Time, ClientRequest)>,
+}
+
+fn weight(request: &ClientRequest) -> u64 {
+    request.data.len().max(BLOCK_BYTES) as u64
+}
+
+impl Gate {
+    fn new(floor_bytes: usize, horizon: Span) -> Gate {
+        let window = Window::new(floor_bytes as u64, horizon);
+        Gate { window, admitted: BTreeMap::new(), held: FairQueue::default() }
+    }
+
+    fn admit(&mut self, now: Time, request: &ClientRequest) {
+        self.window.on_sent(now, weight(request));
+        if let Some(same_number) = self.admitted.insert(request.reply_to, weight(request)) {
+            self.window.on_dropped(now, same_number);
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Admission {
+    pushes: Gate,
+    inline: Gate,
+    /// The connections from which the rest of a write is due, with the time of their last fragment.
+    unfinished: BTreeMap<ConnId, Time>,
+}
+
+impl Default for Admission {
+    fn default() -> Admission {
+        Admission {
+            pushes: Gate::new(2 * WRITE_BYTES_MAX, PUSH_HORIZON),
+            inline: Gate::new(2 * INLINE_BYTES_MAX, INLINE_HORIZON),
+            unfinished: BTreeMap::new(),
+        }
+    }
+}
+
+impl Admission {
+    /// Takes a request that has arrived, and returns it unless it is held. `is_begun` says that it is a further
+    /// fragment of a staged write.
+    pub fn offer(&mut self, now: Time, request: ClientRequest, is_begun: bool) -> Option<ClientRequest> {
+        let conn = request.reply_to.0;
+        let (may_pass, gate) = match request.msg {
+            _ if Mutant::AdmitsAllWrites.on() => return Some(request),
+            ClientChunk::Push { .. } => {
+                // The rest of a write cannot come while its connection is held, so nothing may wait for it.
+                self.unfinished.remove(&conn);
+                (is_begun || self.pushes.held.is_empty() && self.has_room_for_push(), &mut self.pushes)
+            }
+            ClientChunk::Write { inline: Some(_), .. } => {
+                (self.inline.held.is_empty() && self.inline.window.has_room(), &mut self.inline)
+            }
+            _ => return Some(request),
+        };
+        if !may_pass {
+            gate.held.push(conn, weight(&request), (now, request));
+            return None;
+        }
+        self.admit(now, &request);
+        Some(request)
+    }
+
+    fn has_room_for_push(&self) -> bool {
+        self.pushes.window.has_room() && self.unfinished.len() < UNFINISHED_MAX
+    }
+
+    fn admit(&mut self, now: Time, request: &ClientRequest) {
+        let ClientChunk::Push { index, total, .. } = request.msg else {
+            return self.inline.admit(now, request);
+        };
+        self.pushes.admit(now, request);
+        let conn = request.reply_to.0;
+        if piece_len(total, index.saturating_add(1)).is_some() && self.pushes.held.cost_of(conn) == 0 {
+            self.unfinished.insert(conn, now);
+        }
+    }
+
+    /// The held request whose turn it is, if there is room for it.
+    pub fn next_turn(&mut self, now: Time) -> Option<ClientRequest> {
+        let small = if self.inline.window.has_room() { self.inline.held.pop() } else { None };
+        let (_, (_, request)) =
+            small.or_else(|| if self.has_room_for_push() { self.pushes.held.pop() } else { None })?;
+        self.admit(now, &request);
+        Some(request)
+    }
+
+    pub fn on_answered(&mut self, now: Time, to: ReplyTo, is_refused: bool) {
+        for gate in [&mut self.pushes, &mut self.inline] {
+            match gate.admitted.remove(&to) {
+                Some(bytes) if is_refused => gate.window.on_dropped(now, bytes),
+                Some(bytes) => gate.window.on_delivered(now, bytes),
+                None => {}
+            }
+        }
+    }
+
+    /// Takes all but the `moving` requests out of the windows. The others wait for a failed store or for the
+    /// masters, and must not keep the writes to other chunks out.
+    pub fn keep_moving(&mut self, now: Time, moving: &BTreeSet<ReplyTo>) {
+        for gate in [&mut self.pushes, &mut self.inline] {
+            for (_, bytes) in gate.admitted.extract_if(.., |to, _| !moving.contains(to)) {
+                gate.window.on_dropped(now, bytes);
+            }
+        }
+        self.unfinished.retain(|_, at| now.since(*at) < Span::from_ms(STAGED_MS));
+    }
+
+    /// Removes the small writes of each connection on which one has been held for too long.
+    pub fn take_overdue(&mut self, now: Time) -> Vec<ClientRequest> {
+        let held = &mut self.inline.held;
+        let overdue = held.iter().filter(|(since, _)| now.since(*since) >= INLINE_HELD_MAX);
+        let conns: BTreeSet<ConnId> = overdue.map(|(_, request)| request.reply_to.0).collect();
+        conns.into_iter().flat_map(|conn| held.take(conn)).map(|(_, request)| request).collect()
+    }
+
+    /// Removes a held request, whether or not there is room for it.
+    pub fn take_any(&mut self) -> Option<ClientRequest> {
+        self.inline.held.pop().or_else(|| self.pushes.held.pop()).map(|(_, (_, request))| request)
+    }
+
+    pub fn on_conn_closed(&mut self, conn: ConnId) {
+        self.pushes.held.take(conn);
+        self.inline.held.take(conn);
+        self.unfinished.remove(&conn);
+    }
+
+    pub fn held(&self) -> impl Iterator<Item = ReplyTo> {
+        self.pushes.held.iter().chain(self.inline.held.iter()).map(|(_, request)| request.reply_to)
+    }
+
+    pub fn is_backed_up(&self, conn: ConnId) -> bool {
+        self.pushes.held.cost_of(conn) + self.inline.held.cost_of(conn) >= HELD_BYTES_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use common::wire::Piece;
+    use common::{ChunkHandle, ClientId, Epoch, RequestId};
+
+    const NOW: Time = Time(0);
+    const ID: RequestId = RequestId { client: ClientId(1), seq: 1 };
+
+    fn request(reply_to: ReplyTo, len: usize, msg: impl FnOnce(Piece) -> ClientChunk) -> ClientRequest {
+        let data = Bytes::from(vec![0; len]);
+        ClientRequest { reply_to, epoch: Epoch(1), snapshot: 0, msg: msg(Piece::of(&data)), data }
+    }
+
+    /// The first fragment of a write.
+    fn push(conn: ConnId, number: u64) -> ClientRequest {
+        request(ReplyTo(conn, number), PIECE_BYTES_MAX, |piece| ClientChunk::Push {
+            request: ID,
+            handle: ChunkHandle(1),
+            index: 0,
+            total: WRITE_BYTES_MAX as u32,
+            chain: vec![],
+            piece,
+        })
+    }
+
+    fn small(number: u64) -> ClientRequest {
+        request(ReplyTo(9, number), INLINE_BYTES_MAX, |piece| ClientChunk::Write {
+            request: ID,
+            lowest: 1,
+            handle: ChunkHandle(2),
+            offset: None,
+            len: piece.len,
+            inline: Some(piece),
+            create: None,
+        })
+    }
+
+    fn full() -> Admission {
+        let mut admission = Admission::default();
+        assert_eq!((0..20).filter_map(|n| admission.offer(NOW, push(1, n), false)).count(), 8);
+        admission
+    }
+
+    #[test]
+    fn held_connections_take_turns_and_small_writes_pass_them() {
+        let mut admission = full();
+        assert!(admission.offer(NOW, push(2, 0), false).is_none() && admission.is_backed_up(2));
+        assert!(admission.offer(NOW, small(0), false).is_some() && admission.next_turn(NOW).is_none());
+
+        admission.on_answered(NOW, ReplyTo(1, 0), false);
+        let turns: Vec<_> = std::iter::from_fn(|| admission.next_turn(NOW)).map(|r| r.reply_to).collect();
+        assert_eq!(turns, [ReplyTo(1, 8), ReplyTo(2, 0)]);
+        assert!(!admission.is_backed_up(2));
+    }
+
+    #[test]
+    fn writes_that_are_stuck_leave_the_window() {
+        let mut admission = full();
+        admission.keep_moving(NOW, &(0..5).map(|n| ReplyTo(1, n)).collect());
+        assert_eq!(std::iter::from_fn(|| admission.next_turn(NOW)).count(), 3);
+    }
+
+    #[test]
+    fn a_crowd_cannot_begin_more_writes_than_can_be_finished() {
+        let mut admission = Admission::default();
+        for conn in 0..100 {
+            admission.offer(NOW, push(conn, 0), false);
+            admission.on_answered(NOW, ReplyTo(conn, 0), false);
+        }
+        assert_eq!(admission.held().count(), 100 - UNFINISHED_MAX);
+        admission.on_conn_closed(0);
+        assert!(admission.next_turn(NOW).is_some() && admission.next_turn(NOW).is_none());
+    }
+
+    #[test]
+    fn a_small_write_is_not_held_until_its_chunk_has_forgotten_it() {
+        let mut admission = Admission::default();
+        assert_eq!((0..3).filter_map(|n| admission.offer(NOW, small(n), false)).count(), 2);
+        assert!(admission.take_overdue(NOW + Span::from_ms(1000)).is_empty());
+        assert_eq!(admission.take_overdue(NOW + INLINE_HELD_MAX).len(), 1);
+    }
+}
