@@ -11,7 +11,7 @@ const ACCEPT_FAILURE_MS_MAX: u64 = 1000;
 /// The state of a store's disk and of its data port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// For how many milliseconds the disk has owed a result (`Node::disk_stalled_since`).
+    /// For how many milliseconds the disk has made no progress (`Node::disk_stalled_since`).
     pub stalled_ms: u64,
     /// For how many milliseconds the store has failed to accept connections for lack of file descriptors.
     pub not_accepting_ms: u64,

@@ -1,19 +1,24 @@
-//! The queue before a store's disk, and the only source of `Output::Disk`. A fast disk gets its operations at
-//! once. A disk that seeks gets a few at a time, so that the log never waits behind hundreds of reads.
+//! The queue before a store's disk, and the only source of `Output::Disk`. Each disk gets what it completes
+//! in a short time, so that the log never waits behind hundreds of other operations. These wait here, and
+//! take turns.
 //!
 //! The queue only delays and reorders operations, as a disk may do anyway. For the rest of the store, an
 //! operation runs from the moment at which it gets its token. So a waiting read keeps its blocks, and a flush
 //! counts only for writes that had ended before it was queued.
 
+mod depth;
 mod prober;
+mod stall;
 mod turns;
 
 use crate::io::{
     ConnId, DiskDone, DiskKind, DiskOp, DiskProfile, FileRef, Outbox, Output, ProbeTimes, Token,
 };
 use common::limits::{BLOCK_BYTES, RUN_BYTES};
-use common::{ClientId, Span, Time};
+use common::{ClientId, Time};
+use depth::{Depth, Slot};
 use prober::Prober;
+use stall::StallClock;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use turns::Turns;
@@ -21,9 +26,6 @@ use turns::Turns;
 /// Maximum numbers of operations at a fast disk, and of turns at one that seeks. Commits wait for neither.
 const FAST_OPS_MAX: usize = 1024;
 const SEEKING_TURNS_MAX: usize = 8;
-/// When an operation has been at a seeking disk for this long, no other follows until it ends. A busy disk
-/// then gets to it, while one that hangs soon completes nothing any more.
-const OVERDUE: Span = Span::from_ms(50);
 
 /// The scheduling class of an operation, which says who waits for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +63,8 @@ struct Running {
     /// The bytes that count against the limit of a seeking disk.
     bytes: u64,
     ends_turn: bool,
+    /// `None` for a commit, and on a disk that seeks.
+    slot: Option<Slot>,
 }
 
 /// A prefetch that waits or runs.
@@ -88,8 +92,8 @@ pub(crate) struct DiskQueue {
     waiting: Turns,
     /// The operations by which the disk's health is judged.
     running: BTreeMap<Token, Running>,
-    /// When a seeking disk last completed one of these.
-    progress_at: Time,
+    depth: Depth,
+    stall: StallClock,
     /// Reads that are being tried as `ReadCached`, under the same token, and since when. Their end is no
     /// progress, but they can hang.
     cache_tries: BTreeMap<Token, (DiskOp, Class, Time)>,
@@ -116,12 +120,9 @@ impl DiskQueue {
         self.prober.profile() == DiskProfile::Seeking
     }
 
-    /// Since when the disk owes a result. A fast disk owes each one, and a seeking disk only the next.
+    /// Since when the disk has had work, and made no progress with it.
     pub fn stalled_since(&self) -> Option<Time> {
-        let oldest = self.oldest_start()?;
-        let progress =
-            if self.is_seeking() { Some(self.progress_at) } else { self.prober.drained_at(oldest) };
-        Some(progress.map_or(oldest, |at| oldest.max(at)))
+        self.stall.stalled_since()
     }
 
     /// When waiting operations can go on although none has ended.
@@ -129,17 +130,10 @@ impl DiskQueue {
         self.prober.holds_until().filter(|until| *until > self.now)
     }
 
-    fn oldest_start(&self) -> Option<Time> {
-        self.running
-            .values()
-            .map(|op| op.since)
-            .chain(self.cache_tries.values().map(|(.., since)| *since))
-            .min()
-    }
-
     /// Adds an operation. Those for a seeking disk wait for `dispatch`, so that neighbours leave together.
     pub(super) fn push(&mut self, op: DiskOp, class: Class, out: &mut Outbox) {
         let is_held = self.is_seeking() || self.prober.holds_until().is_some();
+        let must_wait = is_held || class != Class::Commit && !(self.waiting.is_empty() && self.has_room());
         match op.kind {
             // A store has at most one of each at a time. They can wait long for free space on a healthy disk.
             DiskKind::Allocate { .. } | DiskKind::Release => out.push(Output::Disk(op)),
@@ -148,9 +142,12 @@ impl DiskQueue {
                 self.probe = Some(op.token);
                 out.push(Output::Disk(op));
             }
-            DiskKind::Read { offset, len } if is_held => {
+            DiskKind::Read { offset, len }
+                if is_held || must_wait && self.cache_tries.len() < FAST_OPS_MAX =>
+            {
                 let kind = DiskKind::ReadCached { offset, len };
                 out.push(Output::Disk(DiskOp { token: op.token, file: op.file, kind }));
+                self.stall.add(self.now, op.token);
                 self.cache_tries.insert(op.token, (op, class, self.now));
             }
             DiskKind::Prefetch { offset, len } => {
@@ -158,8 +155,9 @@ impl DiskQueue {
                 self.prefetches.insert(op.token, Prefetch { file: op.file, range, class, followers: vec![] });
                 self.waiting.push(op, class);
             }
-            _ if is_held || !self.waiting.is_empty() || !self.has_room() => self.waiting.push(op, class),
-            _ => self.start(op, 0, true, out),
+            _ if must_wait => self.waiting.push(op, class),
+            _ if class == Class::Commit => self.start_commit(op, out),
+            _ => self.start_in_turn(op, true, out),
         }
     }
 
@@ -178,20 +176,18 @@ impl DiskQueue {
         if self.waiting.is_empty() || self.prober.holds_until().is_some() {
             return;
         }
-        if self.is_seeking() && self.oldest_start().is_some_and(|since| self.now.since(since) >= OVERDUE) {
+        if self.is_seeking() && self.stall.is_overdue(self.now) {
             return;
         }
 
-        // Commits take no room, or a steady flow of them would keep all others out.
         for op in self.waiting.take_class(Class::Commit) {
-            self.start(op, 0, false, out);
+            self.start_commit(op, out);
         }
         while self.has_room()
-            && let Some(mut turn) = self.waiting.take_turn()
+            && let Some(mut turn) = self.waiting.take_turn(self.is_seeking())
         {
             while let Some(op) = turn.pop_front() {
-                let bytes = bytes_of(&op);
-                self.start(op, bytes, turn.is_empty(), out);
+                self.start_in_turn(op, turn.is_empty(), out);
             }
         }
     }
@@ -199,20 +195,34 @@ impl DiskQueue {
     /// Whether another turn may begin. It adds at most a run, so a seeking disk has at most two.
     fn has_room(&self) -> bool {
         if !self.is_seeking() {
-            return self.running.len() < FAST_OPS_MAX;
+            return self.running.len() < FAST_OPS_MAX
+                && self.depth.has_room(self.stall.is_overdue_in_queue(self.now));
         }
         self.running.values().filter(|op| op.ends_turn).count() < SEEKING_TURNS_MAX
             && self.running.values().map(|op| op.bytes).sum::<u64>() <= RUN_BYTES
     }
 
-    fn start(&mut self, op: DiskOp, bytes: u64, ends_turn: bool, out: &mut Outbox) {
-        self.running.insert(op.token, Running { since: self.now, bytes, ends_turn });
+    /// Commits take no room, or a steady flow of them would keep all others out.
+    fn start_commit(&mut self, op: DiskOp, out: &mut Outbox) {
+        self.start(op, Running { since: self.now, bytes: 0, ends_turn: false, slot: None }, out);
+    }
+
+    fn start_in_turn(&mut self, op: DiskOp, ends_turn: bool, out: &mut Outbox) {
+        let bytes = bytes_of(&op);
+        let slot = (!self.is_seeking()).then(|| self.depth.on_start(bytes));
+        self.start(op, Running { since: self.now, bytes, ends_turn, slot }, out);
+    }
+
+    fn start(&mut self, op: DiskOp, running: Running, out: &mut Outbox) {
+        self.stall.add(self.now, op.token);
+        self.running.insert(op.token, running);
         out.push(Output::Disk(op));
     }
 
     /// Takes a result. Returns false if the operation goes on, because its data was not in the page cache.
     pub(super) fn on_done(&mut self, done: &DiskDone, out: &mut Outbox) -> bool {
-        if let Some((read, class, _)) = self.cache_tries.remove(&done.token) {
+        if let Some((read, class, since)) = self.cache_tries.remove(&done.token) {
+            self.stall.remove(since, done.token);
             let is_hit = done.result.as_ref().is_ok_and(|data| !data.is_empty());
             if !is_hit {
                 self.on_cache_miss(read, class);
@@ -224,9 +234,11 @@ impl DiskQueue {
             self.prober.on_probe(self.now, done.result.as_deref().ok().and_then(ProbeTimes::decode));
         }
         if let Some(op) = self.running.remove(&done.token) {
-            self.prober.on_op_done(self.now, self.now.since(op.since));
-            if self.is_seeking() {
-                self.progress_at = self.now;
+            let took = self.now.since(op.since);
+            self.prober.on_op_done(self.now, took);
+            self.stall.on_done(self.now, op.since, done.token, self.is_seeking());
+            if let Some(slot) = op.slot {
+                self.depth.on_done(slot, took);
             }
         }
         if let Some(prefetch) = self.prefetches.remove(&done.token) {

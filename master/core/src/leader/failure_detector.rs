@@ -2,8 +2,9 @@
 //! broken network all secondaries seem silent, while other primaries still reach them. Nothing here is
 //! replicated: each leader starts from scratch, and callers pass its local time.
 
+use super::ReplicaReport;
 use common::limits::{MIN_REPLICAS, SELF_FENCE_MS};
-use common::{Span, StoreId, Time};
+use common::{ChunkHandle, Span, StoreId, Time};
 use std::collections::BTreeMap;
 
 /// Reports about a live store are believed when they have continued for this long.
@@ -14,6 +15,12 @@ const CONFIRMED_EARLY_AFTER: Span = Span::from_ms(1000);
 /// Reports that are not repeated within this time have ended. Primaries repeat them every 100 ms, for several
 /// replicas in turn, and those about corrupt copies twice a second.
 const REPORT_TIMEOUT: Span = Span::from_ms(1500);
+/// A chunk whose report of silence is not repeated within this time has had an answer meanwhile.
+const SILENCE_TIMEOUT: Span = Span::from_ms(700);
+/// Of the chunks for which one store reports another, so many are followed.
+const SILENT_CHUNKS_MAX: usize = 16;
+/// Slow means slower than most. So reports of slowness make at most 1/n of the stores suspected, or one.
+const SLOW_DIVISOR: usize = 3;
 /// A store with a slow disk repeats its report within this time.
 const SLOW_DISK_REPORT_TIMEOUT: Span = Span::from_ms(500);
 /// A slow store may take itself out of service only if at most 1/n of all stores are down or slow, itself
@@ -55,7 +62,7 @@ pub struct Verdict {
 /// The failure reports of all stores, and the stores that are suspected.
 #[derive(Clone, Debug, Default)]
 pub struct FailureDetector {
-    reports: BTreeMap<ReportKey, ReportPeriod>,
+    reports: BTreeMap<ReportKey, Reports>,
     suspects: BTreeMap<StoreId, Suspect>,
     /// Stores with slow disks, and when each last reported that.
     slow_disks: BTreeMap<StoreId, Time>,
@@ -89,43 +96,84 @@ struct ReportPeriod {
     last: Time,
 }
 
+impl ReportPeriod {
+    fn new(now: Time) -> ReportPeriod {
+        ReportPeriod { since: now, last: now }
+    }
+
+    fn length(self) -> Span {
+        self.last.since(self.since)
+    }
+}
+
+/// The continuing reports of one store about another.
+#[derive(Clone, Debug)]
+struct Reports {
+    period: ReportPeriod,
+    silent_chunks: Vec<(ChunkHandle, ReportPeriod)>,
+    longest_silence: Span,
+}
+
+impl Reports {
+    /// Returns the longest time for which a single chunk has been reported. A store that has failed keeps the
+    /// same chunk waiting. Lost packets on a full link delay one chunk after another, which must not add up.
+    fn on_silence(&mut self, now: Time, handle: ChunkHandle) -> Span {
+        self.silent_chunks.retain(|(_, period)| now.since(period.last) < SILENCE_TIMEOUT);
+        if let Some((_, period)) = self.silent_chunks.iter_mut().find(|(chunk, _)| *chunk == handle) {
+            period.last = now;
+            self.longest_silence = self.longest_silence.max(period.length());
+        } else if self.silent_chunks.len() < SILENT_CHUNKS_MAX {
+            self.silent_chunks.push((handle, ReportPeriod::new(now)));
+        }
+        self.longest_silence
+    }
+}
+
 impl FailureDetector {
-    /// Records a store's report about another one, or about itself. Returns for how long such reports have
-    /// continued without a pause.
-    pub fn record_report(&mut self, now: Time, reporter: StoreId, suspect: StoreId) -> Span {
-        self.reports.retain(|_, period| now.since(period.last) < REPORT_TIMEOUT);
-        let new = ReportPeriod { since: now, last: now };
-        let period = self.reports.entry(ReportKey { reporter, suspect }).or_insert(new);
-        period.last = now;
-        now.since(period.since)
+    /// Records a store's report about another one, or about itself.
+    fn record_report(&mut self, now: Time, reporter: StoreId, suspect: StoreId) -> &mut Reports {
+        self.reports.retain(|_, reports| now.since(reports.period.last) < REPORT_TIMEOUT);
+        let new = Reports { period: ReportPeriod::new(now), silent_chunks: vec![], longest_silence: Span(0) };
+        let reports = self.reports.entry(ReportKey { reporter, suspect }).or_insert(new);
+        reports.period.last = now;
+        reports
+    }
+
+    /// Whether reports that this store is slow count, in a cluster of so many stores.
+    pub fn may_be_slow(&self, now: Time, store: StoreId, stores: usize) -> bool {
+        let suspected = self.suspects.keys().filter(|id| self.is_suspected(now, **id));
+        self.is_suspected(now, store) || suspected.count() < (stores / SLOW_DIVISOR).max(1)
     }
 
     /// Whether a store's reports about another one still continue.
     pub fn is_reporting(&self, now: Time, reporter: StoreId, suspect: StoreId) -> bool {
         self.reports
             .get(&ReportKey { reporter, suspect })
-            .is_some_and(|period| now.since(period.last) < REPORT_TIMEOUT)
+            .is_some_and(|reports| now.since(reports.period.last) < REPORT_TIMEOUT)
     }
 
     /// Records that a store reports a corrupt copy. Returns whether it has done so for long enough.
     pub fn is_corruption_confirmed(&mut self, now: Time, store: StoreId) -> bool {
-        self.record_report(now, store, store) >= FAILURE_CONFIRMED_AFTER
+        self.record_report(now, store, store).period.length() >= FAILURE_CONFIRMED_AFTER
     }
 
     /// Judges a primary's report about replicas of a chunk.
     pub fn judge(
         &mut self,
         now: Time,
-        reporter: StoreId,
-        suspects: &[StoreId],
-        what: FailureKind,
+        report: &ReplicaReport,
         members: &[StoreId],
         liveness: impl Fn(StoreId) -> StoreLiveness,
     ) -> Verdict {
+        let ReplicaReport { reporter, handle, ref suspects, failure: what, .. } = *report;
         let mut verdict = Verdict::default();
         let mut longest = Span(0);
         for member in members.iter().copied().filter(|m| suspects.contains(m)) {
-            let reported_for = self.record_report(now, reporter, member);
+            let reports = self.record_report(now, reporter, member);
+            let reported_for = match what {
+                FailureKind::Silent => reports.on_silence(now, handle),
+                FailureKind::Slow => reports.period.length(),
+            };
             longest = longest.max(reported_for);
             // The primary has already watched a slow replica for some time.
             let soon = what == FailureKind::Slow || self.is_suspected(now, member);
@@ -222,6 +270,11 @@ mod tests {
     const C: StoreId = StoreId(3);
     const D: StoreId = StoreId(4);
 
+    fn report_of(reporter: StoreId, suspects: &[StoreId], failure: FailureKind) -> ReplicaReport {
+        let suspects = suspects.to_vec();
+        ReplicaReport { reporter, handle: ChunkHandle(1), epoch: common::Epoch(1), suspects, failure }
+    }
+
     /// Reports one of these stores after the other, every 100 ms. Returns the first verdict that removes a
     /// replica, and the time in milliseconds.
     fn report_until_removal(
@@ -233,7 +286,8 @@ mod tests {
         (0..100u64).find_map(|n| {
             let now = Time(Span::from_ms(n * 100).0);
             let of = accused[n as usize % accused.len()];
-            let verdict = suspicion.judge(now, A, &[of], FailureKind::Silent, &[A, B, C], liveness);
+            let verdict =
+                suspicion.judge(now, &report_of(A, &[of], FailureKind::Silent), &[A, B, C], liveness);
             (!verdict.remove.is_empty()).then_some((n * 100, verdict))
         })
     }
@@ -262,8 +316,9 @@ mod tests {
         let liveness = |_| StoreLiveness::Live;
         let done = (0..100u64).find_map(|n| {
             let now = Time(Span::from_ms(n * 100).0);
-            suspicion.judge(now, D, &[B, C], FailureKind::Silent, &[D, B, C], liveness);
-            let verdict = suspicion.judge(now, A, &[B, C], FailureKind::Silent, &[A, B, C], liveness);
+            suspicion.judge(now, &report_of(D, &[B, C], FailureKind::Silent), &[D, B, C], liveness);
+            let verdict =
+                suspicion.judge(now, &report_of(A, &[B, C], FailureKind::Silent), &[A, B, C], liveness);
             (!verdict.remove.is_empty()).then_some((n * 100, verdict.remove))
         });
         assert_eq!(done, Some((2100, vec![B, C])));
@@ -275,9 +330,19 @@ mod tests {
         let live = |_| StoreLiveness::Live;
         let mut report = |ms, accused: &[StoreId]| {
             // Another store confirms it, so that the reporter is not blamed.
-            suspicion.judge(Time(Span::from_ms(ms).0), D, accused, FailureKind::Silent, &[D, B, C], live);
+            suspicion.judge(
+                Time(Span::from_ms(ms).0),
+                &report_of(D, accused, FailureKind::Silent),
+                &[D, B, C],
+                live,
+            );
             suspicion
-                .judge(Time(Span::from_ms(ms).0), A, accused, FailureKind::Silent, &[A, B, C], live)
+                .judge(
+                    Time(Span::from_ms(ms).0),
+                    &report_of(A, accused, FailureKind::Silent),
+                    &[A, B, C],
+                    live,
+                )
                 .remove
         };
         assert!((0..21).all(|n| report(n * 100, &[B]).is_empty()));
@@ -291,8 +356,9 @@ mod tests {
         let done = (0..100u64).find_map(|n| {
             let now = Time(Span::from_ms(n * 100).0);
             suspicion.is_corruption_confirmed(now, A);
-            suspicion.judge(now, A, &[D], FailureKind::Silent, &[A, C, D], liveness);
-            let verdict = suspicion.judge(now, A, &[B], FailureKind::Silent, &[A, B, C], liveness);
+            suspicion.judge(now, &report_of(A, &[D], FailureKind::Silent), &[A, C, D], liveness);
+            let verdict =
+                suspicion.judge(now, &report_of(A, &[B], FailureKind::Silent), &[A, B, C], liveness);
             (!verdict.remove.is_empty()).then_some((n * 100, verdict.remove))
         });
         assert_eq!(done, Some((2100, vec![B])));
@@ -307,8 +373,8 @@ mod tests {
             let began = now;
             let removed = (0..100).find(|_| {
                 now = Time(now.0 + Span::from_ms(100).0);
-                let slow =
-                    suspicion.judge(now, A, &[B], FailureKind::Slow, &[A, B, C], |_| StoreLiveness::Live);
+                let slow = suspicion
+                    .judge(now, &report_of(A, &[B], FailureKind::Slow), &[A, B, C], |_| StoreLiveness::Live);
                 slow == Verdict { remove: vec![B], suspect: vec![B] }
             });
             assert!(removed.is_some_and(|n| (9..=12).contains(&n)), "{removed:?} after {began:?}");
@@ -343,9 +409,7 @@ mod tests {
         for s in 0..30 {
             let verdict = suspicion.judge(
                 Time(Span::from_ms(s * 1600).0),
-                A,
-                &[B],
-                FailureKind::Silent,
+                &report_of(A, &[B], FailureKind::Silent),
                 &[A, B, C],
                 |_| StoreLiveness::Live,
             );
@@ -354,13 +418,47 @@ mod tests {
     }
 
     #[test]
+    fn short_silences_do_not_add_up() {
+        for (interval_ms, reports_per_chunk) in [(100, 8), (800, u64::MAX)] {
+            let mut detector = FailureDetector::default();
+            for n in 0..300 {
+                let handle = ChunkHandle(1 + n / reports_per_chunk);
+                let report = ReplicaReport { handle, ..report_of(A, &[B, C], FailureKind::Silent) };
+                let now = Time(Span::from_ms(n * interval_ms).0);
+                assert_eq!(
+                    detector.judge(now, &report, &[A, B, C], |_| StoreLiveness::Live),
+                    Verdict::default()
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn the_verdict_for_one_chunk_holds_for_the_next() {
+        let mut detector = FailureDetector::default();
+        let (ms, verdict) = report_until_removal(&mut detector, &[B], &[]).unwrap();
+        let report = ReplicaReport { handle: ChunkHandle(2), ..report_of(A, &[B], FailureKind::Silent) };
+        let now = Time(Span::from_ms(ms + 1000).0);
+        assert_eq!(detector.judge(now, &report, &[A, B, C], |_| StoreLiveness::Live), verdict);
+    }
+
+    #[test]
+    fn only_a_third_of_the_stores_can_be_slow() {
+        let mut detector = FailureDetector::default();
+        detector.suspect(Time(0), A);
+        assert!(detector.may_be_slow(Time(0), A, 5) && !detector.may_be_slow(Time(0), B, 5));
+        assert!(detector.may_be_slow(Time(0), B, 6) && detector.may_be_slow(Time(0) + SUSPECTED_FOR, B, 2));
+    }
+
+    #[test]
     fn a_primary_is_not_removed_if_too_few_replicas_remain() {
         let mut suspicion = FailureDetector::default();
         for n in 0..15u64 {
             let now = Time(Span::from_ms(n * 100).0);
-            suspicion.judge(now, A, &[C], FailureKind::Silent, &[A, C, D], |_| StoreLiveness::Live);
-            let verdict =
-                suspicion.judge(now, A, &[B], FailureKind::Silent, &[A, B], |_| StoreLiveness::Live);
+            suspicion
+                .judge(now, &report_of(A, &[C], FailureKind::Silent), &[A, C, D], |_| StoreLiveness::Live);
+            let verdict = suspicion
+                .judge(now, &report_of(A, &[B], FailureKind::Silent), &[A, B], |_| StoreLiveness::Live);
             assert_eq!(verdict, Verdict::default());
         }
     }

@@ -2,7 +2,7 @@
 //! which stores are.
 
 use super::ReplicaReport;
-use crate::{Answer, FailureDetector, Metadata, StoreLiveness, Verdict, require};
+use crate::{Answer, FailureDetector, FailureKind, Metadata, StoreLiveness, Verdict, require};
 use common::{Code, SessionId, Span, StoreId, Time};
 use std::collections::BTreeMap;
 
@@ -28,8 +28,12 @@ impl Suspicions {
         members: &[StoreId],
         liveness: impl Fn(StoreId) -> StoreLiveness,
     ) -> Verdict {
-        let ReplicaReport { reporter, ref suspects, failure: what, .. } = *report;
-        let mut verdict = self.detector.judge(now, reporter, suspects, what, members, liveness);
+        let may_be_slow =
+            |store: &StoreId| self.detector.may_be_slow(now, *store, state.storage().all_stores().count());
+        if report.failure == FailureKind::Slow && !report.suspects.iter().all(may_be_slow) {
+            return Verdict::default();
+        }
+        let mut verdict = self.detector.judge(now, report, members, liveness);
         verdict.suspect.retain(|store| self.is_proposal_due(now, state, *store, true));
         verdict
     }

@@ -3,7 +3,6 @@
 //! processors, other users of the disk and a network delay both alike.
 
 use crate::io::{DiskProfile, ProbeTimes};
-use common::limits::SELF_FENCE_MS;
 use common::{Span, Time};
 
 /// A seek takes longer than this, and so many times as long as the read of the next block.
@@ -63,13 +62,6 @@ impl Prober {
     /// Until when other operations wait at most, if the probes need the disk now.
     pub fn holds_until(&self) -> Option<Time> {
         self.series.map(|series| series.progress_at + PATIENCE)
-    }
-
-    /// The last progress of a disk that drains for a series, and may turn out to seek. `None` if the operation from
-    /// `oldest` had stalled it before.
-    pub fn drained_at(&self, oldest: Time) -> Option<Time> {
-        let series = self.series.filter(|series| series.began < oldest + Span::from_ms(SELF_FENCE_MS))?;
-        Some(series.progress_at)
     }
 
     /// An operation that was no probe has ended.

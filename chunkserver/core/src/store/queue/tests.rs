@@ -1,5 +1,7 @@
 //! A store on a seeking disk with an empty page cache. The tests choose which operation ends next.
 
+mod without_seeks;
+
 use super::*;
 use crate::store::alloc::Blocks;
 use crate::store::crc::PageKey;
@@ -11,7 +13,7 @@ use crate::store::{OnDurable, OnWritten, SpaceClass, Store, StoreEvent};
 use bytes::Bytes;
 use common::checksum::crc32c;
 use common::limits::PIECE_BYTES_MAX;
-use common::{ChunkHandle, RequestId, Serial};
+use common::{ChunkHandle, RequestId, Serial, Span};
 
 const BLOCK: u32 = BLOCK_BYTES as u32;
 const PIECE: u32 = PIECE_BYTES_MAX as u32;

@@ -2,6 +2,7 @@
 //! 2 : 2 : 1. Within each share the classes take turns, and within a class the oldest operation goes first.
 //! So none waits for ever, which matters beyond its own client: no block is freed before earlier reads end.
 
+use super::depth::weight;
 use super::{Class, bytes_of, range_of};
 use crate::io::{DiskKind, DiskOp, Token};
 use common::limits::RUN_BYTES;
@@ -66,8 +67,9 @@ impl Turns {
         ops
     }
 
-    /// Removes the operations of the next turn, which are adjacent and in the order of their offsets.
-    pub fn take_turn(&mut self) -> Option<VecDeque<DiskOp>> {
+    /// Removes the operations of the next turn, which are adjacent and in the order of their offsets. A disk
+    /// that does not seek gets one operation in each turn.
+    pub fn take_turn(&mut self, is_seeking: bool) -> Option<VecDeque<DiskOp>> {
         let share = self
             .shares
             .iter_mut()
@@ -75,7 +77,7 @@ impl Turns {
             .min_by_key(|share| share.lead)?;
         let class = share.classes.pop_front()?;
         let ops = self.waiting.get_mut(&class).expect("each listed class has operations");
-        let turn = take_run(ops);
+        let turn = if is_seeking { take_run(ops) } else { ops.drain(..1).collect() };
         if ops.is_empty() {
             self.waiting.remove(&class);
         } else {
@@ -83,7 +85,8 @@ impl Turns {
         }
 
         let least = share.lead;
-        let cost = SEEK_BYTES + turn.iter().map(bytes_of).sum::<u64>();
+        let bytes: u64 = turn.iter().map(bytes_of).sum();
+        let cost = if is_seeking { SEEK_BYTES + bytes } else { weight(bytes) };
         share.lead += if class.is_background() { 2 * cost } else { cost };
         for share in &mut self.shares {
             share.lead = share.lead.saturating_sub(least);
