@@ -10,6 +10,7 @@ mod condition;
 pub(crate) mod details;
 pub(crate) mod enrolment;
 pub(crate) mod heartbeat;
+mod host_traffic;
 pub(crate) mod load;
 pub(crate) mod master_state_file;
 pub(crate) mod monitor;

@@ -131,7 +131,7 @@ metrics! {
     STORE_WRITE_TIME = Histogram "cairn_store_write_seconds" ["store"], "Time from the receipt of a write, as primary, until all replicas have it.";
     STORE_DISK_TIME = Histogram "cairn_store_disk_seconds" ["store", "op"], "Time of disk operations: `read`, `write` and `sync`.";
     STORE_BATCH = Histogram "cairn_store_batch_records" ["store"], "Records in one durable write to the store's log.";
-    STORE_DISK_OLDEST = Gauge "cairn_store_disk_oldest_seconds" ["store"], "Age of the oldest operation at the disk. For a disk that seeks, the time for which it has completed none.";
+    STORE_DISK_OLDEST = Gauge "cairn_store_disk_oldest_seconds" ["store"], "Time for which the disk has made no progress towards the end of its oldest operation.";
     STORE_DISK_ERRORS = Counter "cairn_store_disk_errors_total" ["store"], "Disk operations that have failed.";
     STORE_SLOW_REPLICAS = Counter "cairn_store_slow_replicas_total" ["store"], "Reports of this store to the masters that a replica slows down writes.";
     STORE_LOG = Gauge "cairn_store_log_used_bytes" ["store"], "Size of the store's log since its last checkpoint.";

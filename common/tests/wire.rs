@@ -372,6 +372,8 @@ fn hostile_bodies_do_no_harm() {
         wire::encode(&Peer::CopyRefused { copy, code: Code::StaleEpoch }),
         wire::encode(&Peer::Fork { handle, epoch, point: committed, config }),
         wire::encode(&Peer::Forked { handle, epoch, to: ChunkHandle(8) }),
+        wire::encode(&Peer::Pace(wire::chunk_chunk::Pace::default())),
+        wire::encode(&Peer::SlowStore { suspect: StoreId(2) }),
         wire::encode(&Peer::LastRecord { handle, nonce: 3, last: Some(committed) }),
     ]);
 }

@@ -54,6 +54,8 @@ pub enum Input {
     /// The store holds writes for which it has no room, and sends notices of progress (`node/flow.rs`). Until
     /// then it does neither, like a store of an earlier build.
     BeginFlowControl,
+    /// What the host's link has lately carried for all its programs, in the busier direction.
+    HostTraffic { bytes_per_s: u64 },
     /// The complete set of stores that are declared lost. They never return.
     StoresLost(BTreeSet<StoreId>),
     /// The masters' response to a `MasterQuery`.

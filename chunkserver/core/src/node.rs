@@ -11,6 +11,7 @@ mod lease;
 mod masters;
 mod peers;
 mod self_fence;
+mod slow_stores;
 mod views;
 
 pub use views::{ChunkView, Stats};
@@ -29,6 +30,7 @@ use crate::upkeep::{Checkpoint, Inventory, Mover, Scrub, Upkeep};
 use common::limits::CHUNK_CLIENTS_MAX;
 use common::{ChunkHandle, Code, Epoch, Span, StoreId, Time};
 use flow::Notices;
+use slow_stores::SlowStores;
 use std::collections::BTreeSet;
 
 /// Interval at which the store frees staged data whose `Write` has not come in time, in milliseconds.
@@ -46,6 +48,8 @@ pub struct Node {
     upkeep: Upkeep,
     /// `None` before `Input::BeginFlowControl`.
     notices: Option<Notices>,
+    /// `None` before `Input::BeginFlowControl`.
+    slow_stores: Option<SlowStores>,
     /// The disk stalls, so the store is out of service until it gets a new lease (`self_fence.rs`).
     is_self_fenced: bool,
     /// How often the masters had been recovered from an older state when they gave the last lease.
@@ -86,6 +90,7 @@ impl Node {
             strips: Strips::default(),
             upkeep,
             notices: None,
+            slow_stores: None,
             is_self_fenced: false,
             generation: None,
             reported_failure: false,
@@ -98,8 +103,9 @@ impl Node {
         self.cx.now = self.cx.now.max(now);
         self.cx.out = std::mem::take(out);
         self.cx.store.queue.set_time(self.cx.now);
+        let earlier_outputs = self.cx.out.len();
 
-        match input {
+        match self.watch_input(input) {
             Input::Client { conn, request, epoch, snapshot, msg, data } => {
                 self.cx.link_share.on_written(self.cx.now, data.len() as u64);
                 let reply_to = ReplyTo(conn, request);
@@ -158,10 +164,11 @@ impl Node {
                 self.upkeep.mover.compaction.force(&self.cx)
             }
             Input::DiskHasSpace { segments } => self.cx.store.set_allocatable_segments(segments),
-            Input::Wake => {}
+            Input::HostTraffic { .. } | Input::Wake => {}
         }
 
         self.finish_step();
+        self.watch_speeds(earlier_outputs);
         *out = std::mem::take(&mut self.cx.out);
     }
 

@@ -2,6 +2,7 @@
 //! decides what they change, and when (`chunkserver_core::renewal`).
 
 use crate::control::callers_file::KnownCallers;
+use crate::control::host_traffic::HostTraffic;
 use crate::control::master_state_file::MasterStateFile;
 use crate::control::{HEARTBEAT_TIMEOUT, REJOIN_HINT, REQUEST_TIMEOUT, Server, ask};
 use crate::directory::{FORMAT_WITH_STRIPS, Meta};
@@ -69,6 +70,7 @@ impl Lease<'_> {
         let mut progress = LoggedProgress::default();
         let mut fitness = LoggedHealth(Ok(()));
         let mut sent_segments = None;
+        let mut traffic = HostTraffic::default();
         let mut ticks = interval(Duration::from_millis(HEARTBEAT_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -86,6 +88,9 @@ impl Lease<'_> {
             if sent_segments.replace(segments) != Some(segments) {
                 // If the shard has ended, the next probe notices that.
                 let _ = self.shard.sender.send(ToShard::Node(Input::DiskHasSpace { segments }));
+            }
+            if let Some(bytes_per_s) = traffic.measure() {
+                self.send(Input::HostTraffic { bytes_per_s });
             }
             if report.health.stalled_ms >= STALL_POLL.as_millis() as u64 {
                 ticks.reset_after(STALL_POLL);

@@ -252,6 +252,37 @@ pub enum Peer {
     },
     /// A message about the strips of a coded chunk.
     Strips(StripMessage),
+    /// Answer to `ASK_PACE`.
+    Pace(Pace),
+    /// To a primary that has sent its `Pace`: this store is much slower than the others.
+    SlowStore { suspect: StoreId },
+}
+
+/// Asks a store for its `Pace`. Earlier builds answer with `LastRecord`, or not at all.
+pub const ASK_PACE: Peer = Peer::AskCommit { handle: ChunkHandle::HOLE, epoch: ASK_LAST_RECORD, nonce: 0 };
+
+/// What a store has done in the last second.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Pace {
+    /// The bytes on the link of its host, in the busier direction.
+    pub link_bytes: u64,
+    pub disk: DiskWork,
+    pub is_seeking: bool,
+}
+
+/// What a disk has completed in some period. Flushes count as writes, and hits in the page cache not at all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct DiskWork {
+    /// The time in which any write was unfinished.
+    pub busy_ns: u64,
+    /// The times of all writes together, from when they were queued.
+    pub waited_ns: u64,
+    pub writes: u64,
+    pub written_bytes: u64,
+    pub reads: u64,
+    pub read_bytes: u64,
+    /// The operations that did not begin where the previous one ended.
+    pub jumps: u64,
 }
 
 /// With this epoch, `AskCommit` asks any replica for its last record. Earlier builds ignore it.
@@ -351,7 +382,7 @@ impl Peer {
                     && config.sealed.is_some_and(|l| l <= CHUNK_BYTES_MAX)
             }
             Peer::Strips(message) => message.is_sound(),
-            Peer::Forked { .. } | Peer::LastRecord { .. } => true,
+            Peer::Forked { .. } | Peer::LastRecord { .. } | Peer::Pace(_) | Peer::SlowStore { .. } => true,
             Peer::CopyAnswers { .. } | Peer::CopyRefused { .. } => true,
             Peer::Forward { .. }
             | Peer::PieceStaged { .. }

@@ -244,6 +244,8 @@ fn message_name(msg: &Peer) -> &'static str {
         Peer::CopyRefused { .. } => "CopyRefused",
         Peer::Fork { .. } => "Fork",
         Peer::Forked { .. } => "Forked",
+        Peer::Pace(_) => "Pace",
+        Peer::SlowStore { .. } => "SlowStore",
         Peer::LastRecord { .. } => "LastRecord",
         Peer::Strips(StripMessage::Read { .. }) => "ReadStrip",
         Peer::Strips(StripMessage::Data { .. }) => "StripData",

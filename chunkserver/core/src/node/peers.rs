@@ -122,6 +122,8 @@ impl Node {
                     primary.on_forked(chunk, from, epoch, to, target, cx)
                 })
             }
+            // `SlowStores` has seen these.
+            Peer::Pace(_) | Peer::SlowStore { .. } => {}
             Peer::Strips(message) => self.strips.on_message(from, message, data, chunks, cx),
             Peer::Fetch { handle, epoch, serial, index } => {
                 self.with_replica(handle, |r, cx| r.on_fetch(from, epoch, serial, index, cx))

@@ -7,6 +7,7 @@
 //! counts only for writes that had ended before it was queued.
 
 mod depth;
+mod meter;
 mod prober;
 mod stall;
 mod turns;
@@ -15,8 +16,10 @@ use crate::io::{
     ConnId, DiskDone, DiskKind, DiskOp, DiskProfile, FileRef, Outbox, Output, ProbeTimes, Token,
 };
 use common::limits::{BLOCK_BYTES, RUN_BYTES};
+use common::wire::chunk_chunk::DiskWork;
 use common::{ClientId, Time};
 use depth::{Depth, Slot};
+use meter::{Meter, Metered};
 use prober::Prober;
 use stall::StallClock;
 use std::collections::BTreeMap;
@@ -65,6 +68,7 @@ struct Running {
     ends_turn: bool,
     /// `None` for a commit, and on a disk that seeks.
     slot: Option<Slot>,
+    metered: Option<Metered>,
 }
 
 /// A prefetch that waits or runs.
@@ -94,6 +98,7 @@ pub(crate) struct DiskQueue {
     running: BTreeMap<Token, Running>,
     depth: Depth,
     stall: StallClock,
+    meter: Option<Meter>,
     /// Reads that are being tried as `ReadCached`, under the same token, and since when. Their end is no
     /// progress, but they can hang.
     cache_tries: BTreeMap<Token, (DiskOp, Class, Time)>,
@@ -125,6 +130,11 @@ impl DiskQueue {
         self.stall.stalled_since()
     }
 
+    /// What the disk has done since the last call. Nothing is counted before the first.
+    pub fn take_work(&mut self) -> DiskWork {
+        self.meter.get_or_insert_default().take(self.now)
+    }
+
     /// When waiting operations can go on although none has ended.
     pub fn deadline(&self) -> Option<Time> {
         self.prober.holds_until().filter(|until| *until > self.now)
@@ -132,6 +142,9 @@ impl DiskQueue {
 
     /// Adds an operation. Those for a seeking disk wait for `dispatch`, so that neighbours leave together.
     pub(super) fn push(&mut self, op: DiskOp, class: Class, out: &mut Outbox) {
+        if let Some(meter) = &mut self.meter {
+            meter.on_queued(self.now, &op);
+        }
         let is_held = self.is_seeking() || self.prober.holds_until().is_some();
         let must_wait = is_held || class != Class::Commit && !(self.waiting.is_empty() && self.has_room());
         match op.kind {
@@ -204,18 +217,19 @@ impl DiskQueue {
 
     /// Commits take no room, or a steady flow of them would keep all others out.
     fn start_commit(&mut self, op: DiskOp, out: &mut Outbox) {
-        self.start(op, Running { since: self.now, bytes: 0, ends_turn: false, slot: None }, out);
+        self.start(op, 0, false, None, out);
     }
 
     fn start_in_turn(&mut self, op: DiskOp, ends_turn: bool, out: &mut Outbox) {
         let bytes = bytes_of(&op);
         let slot = (!self.is_seeking()).then(|| self.depth.on_start(bytes));
-        self.start(op, Running { since: self.now, bytes, ends_turn, slot }, out);
+        self.start(op, bytes, ends_turn, slot, out);
     }
 
-    fn start(&mut self, op: DiskOp, running: Running, out: &mut Outbox) {
+    fn start(&mut self, op: DiskOp, bytes: u64, ends_turn: bool, slot: Option<Slot>, out: &mut Outbox) {
+        let metered = self.meter.as_mut().map(|meter| meter.on_start(&op));
         self.stall.add(self.now, op.token);
-        self.running.insert(op.token, running);
+        self.running.insert(op.token, Running { since: self.now, bytes, ends_turn, slot, metered });
         out.push(Output::Disk(op));
     }
 
@@ -237,6 +251,9 @@ impl DiskQueue {
             let took = self.now.since(op.since);
             self.prober.on_op_done(self.now, took);
             self.stall.on_done(self.now, op.since, done.token, self.is_seeking());
+            if let Some((meter, metered)) = self.meter.as_mut().zip(op.metered) {
+                meter.on_done(self.now, metered, took);
+            }
             if let Some(slot) = op.slot {
                 self.depth.on_done(slot, took);
             }

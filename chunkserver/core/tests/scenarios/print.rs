@@ -116,6 +116,8 @@ pub fn peer(msg: &Peer, bytes: &[u8]) -> String {
         }
         Peer::Strips(message) => format!("{message:?}"),
         Peer::Forked { handle, to, .. } => format!("{}{} is durable", of(*handle), chunk(*to)),
+        Peer::Pace(_) => "pace".into(),
+        Peer::SlowStore { suspect } => format!("{suspect} is slow"),
         Peer::LastRecord { handle, last, .. } => {
             format!("{}the last record is {}", of(*handle), last.map_or("none".into(), record))
         }

@@ -35,7 +35,6 @@ pub(super) struct Followers {
     straggler: Option<StragglerWait>,
     /// The last replica that alone delayed writes, and since when.
     pub last_straggler: Option<(StoreId, Time)>,
-    pub slow_reported_at: Time,
 }
 
 impl Followers {

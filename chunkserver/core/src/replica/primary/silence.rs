@@ -13,8 +13,6 @@ use common::{Code, Epoch, Serial, Span, StoreId, Time};
 const RETRY_MS: u64 = 100;
 /// A replica that had no space for a record gets it again after this time, in milliseconds.
 const RETRANSMIT_MS: u64 = 20;
-/// A slow replica is reported this often, in milliseconds, for each chunk that is written to.
-const SLOW_REPORT_INTERVAL_MS: u64 = 100;
 
 impl Primary {
     /// Sets the time at which the other replicas must have answered.
@@ -154,14 +152,14 @@ impl Primary {
         }
     }
 
-    /// After an acknowledgement, reports the replica that alone delayed the write, if it is persistently
-    /// slow.
-    pub(super) fn report_if_slow(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
-        let Some((suspect, since)) = self.followers.end_straggler_wait(cx.now) else { return };
-        let is_due = cx.now.since(self.followers.slow_reported_at) >= Span::from_ms(SLOW_REPORT_INTERVAL_MS);
-        if cx.peers.stragglers.record_wait(suspect, since, cx.now, cx.store.queue.is_seeking()) && is_due {
-            self.followers.slow_reported_at = cx.now;
-            chunk.query_masters(QueryKind::Slow { epoch: chunk.epoch(), suspect }, cx);
+    /// After an acknowledgement, notes the secondary that alone delayed the write. A single secondary is always
+    /// the last, since only its records cross the network.
+    pub(super) fn note_straggler(&mut self, cx: &mut Context) {
+        if let Some((store, since)) = self.followers.end_straggler_wait(cx.now)
+            && store != cx.id
+            && self.followers.iter().count() > 2
+        {
+            cx.peers.stragglers.record_wait(store, since, cx.now, cx.store.queue.is_seeking());
         }
     }
 

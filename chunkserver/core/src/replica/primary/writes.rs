@@ -115,7 +115,7 @@ impl Primary {
 
     pub fn on_write_durable(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         self.followers.set_acked(cx.id, chunk.durable);
-        self.report_if_slow(chunk, cx);
+        self.note_straggler(cx);
         self.continue_fetching(chunk, cx);
         self.try_commit(chunk, cx);
     }
@@ -140,7 +140,7 @@ impl Primary {
             follower.acked = serial;
             cx.peers.progress_at.insert(from, cx.now);
         }
-        self.report_if_slow(chunk, cx);
+        self.note_straggler(cx);
         self.try_commit(chunk, cx);
     }
 
