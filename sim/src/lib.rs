@@ -6,6 +6,7 @@ pub mod disk;
 pub mod fingerprint;
 pub mod jsonl;
 pub mod lengths;
+pub mod load;
 pub mod model;
 pub mod page_files;
 pub mod run;

@@ -4,6 +4,7 @@ use crate::args::Sim;
 use crate::support::output::{print_as, print_json};
 use anyhow::{Context, bail, ensure};
 use serde_json::json;
+use sim::load;
 use sim::run::{Failure, RunStats, run as run_plan, run_with, shrink};
 use sim::world::plan::{Options, Plan};
 use sim::world::scenarios::scenarios;
@@ -16,15 +17,60 @@ use std::time::{Duration, Instant};
 /// After this many failed seeds of a scenario, no more are run.
 const FAILURES_MAX: usize = 5;
 
+enum Scenario {
+    Faults(Box<Options>),
+    Load(load::Scenario),
+}
+
+impl Scenario {
+    fn all() -> Vec<(&'static str, Scenario)> {
+        let faults = scenarios().into_iter().map(|(name, options)| (name, Scenario::Faults(options.into())));
+        faults.chain(load::SCENARIOS.map(|scenario| (scenario.name, Scenario::Load(scenario)))).collect()
+    }
+
+    fn describe(&self) -> String {
+        match self {
+            Scenario::Faults(options) => describe(options),
+            Scenario::Load(scenario) => scenario.description.into(),
+        }
+    }
+
+    fn run(&self, name: &str, seed: u64, fingerprint: bool) -> Result<RunStats, Failure> {
+        match self {
+            Scenario::Faults(options) => {
+                run_with(&Plan::new(name, Options::clone(options), seed), fingerprint)
+            }
+            Scenario::Load(scenario) => Ok(load::run((scenario.plan_of_seed)(seed), fingerprint)?.stats),
+        }
+    }
+
+    /// Saves what helps to understand a failed seed, and returns a line that says where.
+    fn save(&self, name: &str, seed: u64, failure: &Failure, dir: &Path) -> anyhow::Result<String> {
+        std::fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
+        match self {
+            Scenario::Faults(options) => {
+                let plan = Plan::new(name, Options::clone(options), seed);
+                let whole = plan.faults.len();
+                Ok(format!("made smaller ({whole} faults before): {}", save_failure(&shrink(&plan), dir)?))
+            }
+            Scenario::Load(_) => {
+                let trace = save_trace(dir, &format!("cairn-sim-{name}-{seed}"), failure)?;
+                let again = format!("cairn sim --scenario {name} --seed {seed} --seeds 1");
+                Ok(format!("`{again}` runs it again; its trace: {}", trace.display()))
+            }
+        }
+    }
+}
+
 pub fn run(options: Sim, json: bool) -> anyhow::Result<()> {
     if let Some(path) = &options.replay {
         return replay(path, json);
     }
     options.lifetime.end_with_parent()?;
-    let all = scenarios();
+    let all = Scenario::all();
     if options.scenario == "list" {
-        for (name, options) in &all {
-            let what = describe(options);
+        for (name, scenario) in &all {
+            let what = scenario.describe();
             print_as(json, &json!({"name": name, "what": what}), format!("{name:<18} {what}"));
         }
         return Ok(());
@@ -42,7 +88,7 @@ pub fn run(options: Sim, json: bool) -> anyhow::Result<()> {
     for (name, scenario) in chosen {
         failed += run_scenario(name, &scenario, &options, jobs, json)?;
     }
-    ensure!(failed == 0, "{failed} seeds failed; `cairn sim --replay FILE` runs one again");
+    ensure!(failed == 0, "{failed} seeds failed; `cairn sim --replay FILE` runs a saved plan again");
     Ok(())
 }
 
@@ -70,7 +116,7 @@ struct ScenarioTotals {
 /// Runs all seeds of a scenario. Returns how many have failed.
 fn run_scenario(
     name: &str,
-    scenario: &Options,
+    scenario: &Scenario,
     options: &Sim,
     jobs: usize,
     json: bool,
@@ -94,7 +140,7 @@ fn run_scenario(
                     if seed >= end || enough() {
                         return;
                     }
-                    let outcome = run_with(&Plan::new(name, scenario.clone(), seed), options.fingerprint);
+                    let outcome = scenario.run(name, seed, options.fingerprint);
                     bar.inc(1);
                     let mut sum = sum.lock().expect("never poisoned");
                     sum.seeds += 1;
@@ -133,20 +179,21 @@ fn run_scenario(
     }
     for (seed, failure) in &failures {
         eprintln!("seed {seed} of {name}: {}", failure.message);
-        let plan = Plan::new(name, scenario.clone(), *seed);
-        let whole = plan.faults.len();
-        eprintln!("  made smaller ({whole} faults before): {}", save_failure(&shrink(&plan), &options.save)?);
+        eprintln!("  {}", scenario.save(name, *seed, failure, &options.save)?);
     }
     Ok(failures.len())
 }
 
 fn save_failure(plan: &Plan, dir: &Path) -> anyhow::Result<String> {
-    std::fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
     let name = format!("cairn-sim-{}-{}", plan.scenario, plan.seed);
     let path = write_unique(dir, &name, "json", &serde_json::to_string_pretty(plan)?)?;
     let Err(failure) = run_plan(plan) else { bail!("a plan fails only sometimes: the simulator is broken") };
-    write_unique(dir, &name, "trace", &format!("{}\n{}\n", failure.trace.join("\n"), failure.message))?;
+    save_trace(dir, &name, &failure)?;
     Ok(format!("{} faults, {} writes each: {}", plan.faults.len(), plan.options.writes, path.display()))
+}
+
+fn save_trace(dir: &Path, name: &str, failure: &Failure) -> anyhow::Result<PathBuf> {
+    write_unique(dir, name, "trace", &format!("{}\n{}\n", failure.trace.join("\n"), failure.message))
 }
 
 /// Writes `text` to NAME.ENDING, or to NAME-2.ENDING and so on if that file has other contents.

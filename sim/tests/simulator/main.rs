@@ -6,6 +6,7 @@ mod coherence;
 mod failure_reports;
 mod jsonl;
 mod lengths;
+mod load;
 mod model;
 mod mutants;
 mod page_files;
