@@ -114,7 +114,7 @@ impl Node {
             Input::Peer { from, snapshot, msg, data } => {
                 self.cx.peers.unreachable.remove(&from);
                 self.cx.observe_snapshot(snapshot);
-                self.watch_peer_request(&msg);
+                self.watch_peer_message(from, &msg);
                 self.on_peer_message(from, msg, data)
             }
             Input::PeerReset { peer } => self.on_peer_reset(peer),

@@ -10,7 +10,7 @@ use crate::shard::reader::FrameReader;
 use crate::shard::transport::Transport;
 use bytes::Bytes;
 use chunkserver_core::io::Input;
-use chunkserver_core::server::backlog::{BacklogWatch, SAMPLE_INTERVAL, SentBytes};
+use chunkserver_core::server::backlog::{BacklogWatch, LinkClass, SAMPLE_INTERVAL, SentBytes};
 use common::wire::chunk_chunk::Peer;
 use common::wire::frame::Kind;
 use common::wire::{self, Caller, Hello};
@@ -22,13 +22,6 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The two connections to a store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LinkClass {
-    Control,
-    Bulk,
-}
-
 /// Time limit for making a connection, and for the greeting on it.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long to wait for a new address from the masters after a connection attempt has failed.
@@ -36,7 +29,7 @@ const NEW_ADDRESS_WAIT: Duration = Duration::from_millis(100);
 
 /// Queues a message to another store. The first message makes the connection.
 pub fn send(shard: &Rc<Shard>, to: StoreId, msg: &Peer, data: Vec<Bytes>) {
-    let class = if msg.is_bulk() { LinkClass::Bulk } else { LinkClass::Control };
+    let class = LinkClass::of(msg);
     let len = data.iter().map(|d| d.len()).sum();
     let frame = shard.frame(0, msg, len);
     let queue = shard.peer_links.borrow().get(&(to, class)).cloned();
@@ -45,7 +38,11 @@ pub fn send(shard: &Rc<Shard>, to: StoreId, msg: &Peer, data: Vec<Bytes>) {
         None => {
             let queue = Rc::new(SendQueue::default());
             shard.peer_links.borrow_mut().insert((to, class), queue.clone());
-            tokio::task::spawn_local(run(shard.clone(), to, class, queue.clone()));
+            if class == LinkClass::BacklogNotices {
+                tokio::task::spawn_local(send_notices(shard.clone(), to, queue.clone()));
+            } else {
+                tokio::task::spawn_local(run(shard.clone(), to, class, queue.clone()));
+            }
             queue
         }
     };
@@ -125,6 +122,15 @@ async fn run(shard: Rc<Shard>, to: StoreId, class: LinkClass, mut queue: Rc<Send
         queue = Rc::new(SendQueue::default());
         shard.peer_links.borrow_mut().insert((to, class), queue.clone());
     }
+}
+
+/// Like `run`, for messages whose loss needs no reaction. After a failure, the next one connects again.
+async fn send_notices(shard: Rc<Shard>, to: StoreId, queue: Rc<SendQueue>) {
+    if let Some(sock) = dial(&shard, to).await {
+        send_until_closed(&Transport::new(&shard, sock), &queue).await;
+    }
+    queue.close();
+    remove_link(&shard, to, LinkClass::BacklogNotices, &queue);
 }
 
 /// Tells the node while a connection has a backlog that moves. The kernel has no event for acknowledgements.

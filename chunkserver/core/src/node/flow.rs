@@ -7,6 +7,7 @@
 use crate::context::{ClientRequest, ReplyTo, Timer, Upstream};
 use crate::io::{ConnId, Output};
 use crate::node::Node;
+use crate::server::backlog::{SAMPLE_INTERVAL, backlog_notice, noticed_backlog};
 use common::limits::DISK_LATE_MS;
 use common::progress::notice_interval;
 use common::wire::chunk_chunk::Peer;
@@ -38,6 +39,8 @@ pub(super) struct Notices {
     waiters: BTreeMap<Waiter, Schedule>,
     /// The chunks of which this store may owe its primary an acknowledgement.
     applying: BTreeSet<ChunkHandle>,
+    /// When each store was last sent a `backlog_notice`.
+    backlogged_at: BTreeMap<StoreId, Time>,
 }
 
 impl Notices {
@@ -48,7 +51,11 @@ impl Notices {
     }
 
     fn take_due(&mut self, now: Time) -> Vec<Waiter> {
-        let due = self.waiters.iter_mut().filter(|(_, schedule)| schedule.due <= now);
+        // The notice of a backlog stands for those of all chains, which would only make it longer.
+        self.backlogged_at.retain(|_, at| now.since(*at) <= SAMPLE_INTERVAL);
+        let is_covered =
+            |who: &Waiter| matches!(who, Waiter::Chain(to, _) if self.backlogged_at.contains_key(to));
+        let due = self.waiters.iter_mut().filter(|(who, schedule)| schedule.due <= now && !is_covered(who));
         due.map(|(who, schedule)| {
             // Only clients come in crowds. The windows of stores bound their number of waits.
             let is_client = matches!(who, Waiter::Client(_));
@@ -79,8 +86,11 @@ impl Node {
         }
     }
 
-    /// Notes a message after which another store waits for this one.
-    pub(super) fn watch_peer_request(&mut self, msg: &Peer) {
+    /// Notes a message after which another store waits for this one, or which explains its silence.
+    pub(super) fn watch_peer_message(&mut self, from: StoreId, msg: &Peer) {
+        if let Some(length) = noticed_backlog(msg) {
+            return self.on_queued_answers(from, self.cx.now - length);
+        }
         let Some(notices) = &mut self.notices else { return };
         match *msg {
             Peer::Apply { handle, .. } | Peer::Fetched { handle, .. } => _ = notices.applying.insert(handle),
@@ -107,10 +117,30 @@ impl Node {
     pub(super) fn on_peer_backlog(&mut self, peer: StoreId, is_bulk: bool, oldest: Time) {
         if is_bulk {
             self.cx.staged.on_backlog(self.cx.now, peer, oldest);
+        } else if self.may_send_notices()
+            && let Some(notices) = &mut self.notices
+        {
+            notices.backlogged_at.insert(peer, self.cx.now);
+            self.cx.send(peer, backlog_notice(self.cx.now.since(oldest)));
         }
         for handle in self.cx.lists.busy.clone() {
             self.with_primary(handle, |primary, _, cx| primary.on_backlog(peer, is_bulk, oldest, cx.now));
         }
+    }
+
+    /// What a store has answered since `oldest` is still on its way here, and moves.
+    fn on_queued_answers(&mut self, peer: StoreId, oldest: Time) {
+        self.cx.staged.on_backlog(self.cx.now, peer, Time(0));
+        for handle in self.cx.lists.busy.clone() {
+            self.with_primary(handle, |primary, _, cx| primary.on_queued_answers(peer, oldest, cx));
+        }
+    }
+
+    fn may_send_notices(&self) -> bool {
+        let store = &self.cx.store;
+        let is_late = |since: Time| self.cx.now.since(since) >= Span::from_ms(DISK_LATE_MS);
+        let is_working = store.failure().is_none() && !store.queue.stalled_since().is_some_and(is_late);
+        is_working && !Mutant::NoProgressNotices.on()
     }
 
     pub(super) fn review_waits(&mut self) {
@@ -122,6 +152,10 @@ impl Node {
             self.cx.refuse(&request, Code::Busy);
         }
 
+        for handle in self.cx.lists.busy.clone() {
+            self.with_primary(handle, |primary, chunk, _| primary.review_followers(chunk, now));
+        }
+        let may_send_notices = self.may_send_notices();
         let waiters = self.moving_waiters();
         let Node { cx, notices: Some(notices), .. } = self else { return };
         let clients = waiters.iter().filter_map(|who| match who {
@@ -134,9 +168,7 @@ impl Node {
         }
         notices.update(now, waiters.into_iter());
 
-        let is_late = |since: Time| now.since(since) >= Span::from_ms(DISK_LATE_MS);
-        let is_working = cx.store.failure().is_none() && !cx.store.queue.stalled_since().is_some_and(is_late);
-        if is_working && !Mutant::NoProgressNotices.on() {
+        if may_send_notices {
             let due = notices.take_due(now);
             self.send_notices(due);
         }

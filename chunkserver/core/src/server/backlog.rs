@@ -1,10 +1,42 @@
 //! Finds out from the counters of a connection which messages to another store are still on their way.
 
-use common::{Span, Time};
+use common::wire::chunk_chunk::{Peer, STILL_APPLYING};
+use common::{ChunkHandle, Serial, Span, Time};
 use std::collections::VecDeque;
 
 /// How often the I/O layer looks at a connection with undelivered data.
 pub const SAMPLE_INTERVAL: Span = Span::from_ms(100);
+
+/// The connections to another store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LinkClass {
+    Control,
+    Bulk,
+    /// Made only when `Control` has a backlog. The node learns nothing of what becomes of this connection.
+    BacklogNotices,
+}
+
+impl LinkClass {
+    pub fn of(msg: &Peer) -> LinkClass {
+        match noticed_backlog(msg) {
+            Some(_) => LinkClass::BacklogNotices,
+            None if msg.is_bulk() => LinkClass::Bulk,
+            None => LinkClass::Control,
+        }
+    }
+}
+
+/// Tells another store that the control messages of the last `length` are still on their way to it. Answers and
+/// other notices can wait there for seconds behind small writes, if a crowd shares the link.
+pub(crate) fn backlog_notice(length: Span) -> Peer {
+    Peer::Applied { handle: ChunkHandle::HOLE, epoch: STILL_APPLYING, serial: Serial(length.ms_up()) }
+}
+
+/// The length in a `backlog_notice`.
+pub(crate) fn noticed_backlog(msg: &Peer) -> Option<Span> {
+    let Peer::Applied { handle: ChunkHandle::HOLE, epoch: STILL_APPLYING, serial } = msg else { return None };
+    Some(Span::from_ms(serial.0))
+}
 
 /// The counters of a connection, in bytes since its beginning.
 #[derive(Clone, Copy, Debug)]

@@ -1,6 +1,7 @@
 //! The replication progress that a primary tracks for each replica of its chunk, including its own.
 
-use common::{Serial, StoreId, Time};
+use common::limits::APPLY_TIMEOUT_MS;
+use common::{Serial, Span, StoreId, Time};
 
 /// One replica, as the primary sees it.
 #[derive(Clone, Debug, Default)]
@@ -13,10 +14,23 @@ pub(super) struct Follower {
     pub fetched_at: Time,
     /// The last sign of progress that was no acknowledgement.
     pub heard_at: Time,
+    /// When a backlog to or from the replica last explained its silence.
+    pub queued_at: Time,
+    /// When the replica last said that its answer may be on its way.
+    pub answer_queued_at: Time,
+    /// The last review at which the replica owed nothing or had acknowledged more, and `acked` then.
+    pub kept_up: (Time, Serial),
     /// When the replica was probed for liveness because another replica is late (`probe_other_replicas`).
     pub probed_at: Option<Time>,
     /// The replica had no space for a record, and gets it again after `RETRANSMIT_MS`.
     pub was_out_of_space: bool,
+}
+
+impl Follower {
+    /// Whether messages to or from the replica are on their way, so that more would only lengthen their queue.
+    pub fn is_behind_backlog(&self, now: Time) -> bool {
+        self.queued_at > Time(0) && now.since(self.queued_at) < Span::from_ms(APPLY_TIMEOUT_MS)
+    }
 }
 
 /// Writes wait for a single replica that lags behind all others (`stragglers.rs`).
@@ -67,11 +81,19 @@ impl Followers {
         }
     }
 
+    /// Notes which replicas keep up with the records up to `last`.
+    pub fn review(&mut self, now: Time, last: Serial) {
+        for follower in self.all.iter_mut().filter(|f| f.acked >= last || f.acked > f.kept_up.1) {
+            follower.kept_up = (now, follower.acked);
+        }
+    }
+
     /// Writes were committed, so all replicas have answered.
     pub fn on_commit(&mut self) {
         for follower in &mut self.all {
             follower.fetched_fragment = (Serial(0), 0);
             follower.heard_at = Time(0);
+            follower.kept_up = (Time(0), follower.acked);
             follower.probed_at = None;
         }
     }

@@ -1,10 +1,12 @@
 //! Handles replicas that are unresponsive, slow, or refuse writes. The primary retransmits the records that
 //! they lack, and reports them to the masters, which decide whether to remove them.
 
+use super::followers::Follower;
 use super::takeover::TakeoverPhase;
 use crate::context::{Context, ReplyTo, Timer};
 use crate::io::QueryKind;
 use crate::replica::{Chunk, ChunkMut, Primary, ReplicaMut};
+use crate::server::backlog::SAMPLE_INTERVAL;
 use common::limits::{APPLY_TIMEOUT_MS, BUSY_TIMEOUT_MS};
 use common::progress::Wait;
 use common::{Code, Epoch, Serial, Span, StoreId, Time};
@@ -27,10 +29,23 @@ impl Primary {
         cx.timer_in(wait, Timer::AckTimeout(chunk.handle()));
     }
 
+    /// The wait for a replica's next acknowledgement. While another one holds up the commit, it can begin long
+    /// after the chunk's last progress.
+    fn wait_for(&self, follower: &Follower) -> Wait {
+        Wait::new(self.progress_at.max(follower.kept_up.0)).with_progress(follower.heard_at)
+    }
+
+    pub fn review_followers(&mut self, chunk: &Chunk, now: Time) {
+        if self.is_serving() {
+            self.followers.review(now, chunk.state.last_point().1);
+        }
+    }
+
     /// The deadline for a replica's acknowledgement, after which the replica counts as silent.
     fn ack_deadline(&self, member: StoreId, cx: &Context) -> Time {
-        let heard_at = self.followers.get(member).map_or(Time(0), |follower| follower.heard_at);
-        let here = Wait::new(self.progress_at).with_progress(heard_at).silent_from();
+        let wait = |follower: &Follower| self.wait_for(follower).with_progress(follower.answer_queued_at);
+        let here =
+            self.followers.get(member).map_or(self.progress_at, |follower| wait(follower).silent_from());
         let anywhere = cx.peers.progress_at.get(&member).copied().unwrap_or_default();
         // A replica that makes progress with other chunks is only busy, and gets more time.
         let silent_at = here.max(anywhere) + Span::from_ms(APPLY_TIMEOUT_MS);
@@ -48,9 +63,23 @@ impl Primary {
     /// A replica is not silent while the record, or the data that it has asked for, is on its way to it.
     pub fn on_backlog(&mut self, member: StoreId, is_bulk: bool, oldest: Time, now: Time) {
         let Some(follower) = self.followers.get_mut(member) else { return };
-        let sent_by = if is_bulk { follower.fetched_at } else { self.progress_at };
+        // A record can have followed the last review at any time until the next one.
+        let record_sent_by = self.progress_at.max(follower.kept_up.0 + SAMPLE_INTERVAL);
+        let sent_by = if is_bulk { follower.fetched_at } else { record_sent_by };
         if sent_by > Time(0) && sent_by >= oldest {
             follower.heard_at = now;
+            follower.queued_at = now;
+        }
+    }
+
+    /// A replica's answers since `oldest` are on their way. That excuses it, unless it was silent before.
+    pub fn on_queued_answers(&mut self, member: StoreId, oldest: Time, cx: &Context) {
+        let silent_from = self.followers.get(member).map_or(Time(0), |f| self.wait_for(f).silent_from());
+        if oldest <= silent_from + Span::from_ms(BUSY_TIMEOUT_MS)
+            && let Some(follower) = self.followers.get_mut(member)
+        {
+            follower.answer_queued_at = cx.now;
+            follower.queued_at = cx.now;
         }
     }
 
@@ -121,6 +150,7 @@ impl Primary {
         for member in chunk.other_replicas(cx.id).filter(|member| !late.contains(member)) {
             let Some(follower) = self.followers.get_mut(member) else { continue };
             match follower.probed_at {
+                _ if follower.is_behind_backlog(cx.now) => follower.probed_at = None,
                 Some(since) if cx.now >= since + Span::from_ms(APPLY_TIMEOUT_MS) => silent.push(member),
                 Some(_) => {}
                 None => {
@@ -193,7 +223,9 @@ impl Primary {
         }
         // A replica that was reported may be back, and may have missed messages.
         for member in chunk.config().members.clone() {
-            self.retransmit(chunk, member, cx);
+            if !self.followers.get(member).is_some_and(|follower| follower.is_behind_backlog(cx.now)) {
+                self.retransmit(chunk, member, cx);
+            }
         }
         self.check_ack_timeouts(chunk, cx);
     }
