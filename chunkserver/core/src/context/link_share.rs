@@ -32,7 +32,8 @@ const LONGEST_WAIT_EVERY: u64 = 8;
 const RANK_NS_PER_BYTE: u64 = 1000;
 /// The time of a shorter answer says little about the link.
 const SAMPLE_BYTES_MIN: u64 = PIECE_BYTES_MAX as u64 / 2;
-const SAMPLES_MAX: usize = 32;
+/// Among this many answers, one has usually met no busy processor or disk.
+const SAMPLES_MAX: usize = 256;
 
 /// Background work that requests data from other stores, with one open request at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
