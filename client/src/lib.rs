@@ -89,11 +89,7 @@ pub use masters::lock_ticket::{LockTicket, check_ticket, with_ticket};
 #[doc(hidden)]
 pub use masters::name_cache::InvalidateInKernel;
 #[doc(hidden)]
-pub use support::{
-    boot_time::boot_time,
-    inline_start::begin,
-    user::{for_same_user, for_user},
-};
+pub use support::{boot_time::boot_time, inline_start::begin, user::for_user};
 
 use chunk::ChunkIo;
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};

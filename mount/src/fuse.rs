@@ -403,7 +403,7 @@ impl Filesystem for Dispatcher {
             self.view.inodes().with_view(id, |view| view.begin_fill(boot_time(), range, req.pid()));
         }
         self.reads.answer(
-            ReadRequest { id, offset, size, caller: call.caller },
+            ReadRequest { id, offset, size, caller: call.caller, user: call.user },
             PendingReply::new(reply, call.ticket),
         );
     }

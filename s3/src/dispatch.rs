@@ -123,8 +123,9 @@ impl RequestHandler<'_> {
             Caller::Presigned(s3_key.client)
         })?;
         check_features(shared, &head, &target).await?;
-        let answer =
-            ops::run(op, OpContext::new(shared.clone(), head, target, s3_key, payload, memory), body).await?;
+        let user = s3_key.client.0.into();
+        let call = OpContext::new(shared.clone(), head, target, s3_key, payload, memory);
+        let answer = client::for_user(user, ops::run(op, call, body)).await?;
         Ok(if op.reports_encryption() { with_sse_header(shared, answer) } else { answer })
     }
 

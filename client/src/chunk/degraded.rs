@@ -7,6 +7,7 @@ use super::read::ReadFailure;
 use crate::Result;
 use crate::support::boot_time::boot_time;
 use crate::support::inline_start::detached;
+use crate::support::user::{current_user, for_user};
 use bytes::Bytes;
 use client_core::degraded::{DecodingPlan, DegradedChunk, MissingStores, StripRequest, WrongLength};
 use client_core::{ChunkRange, Layout, strip_choice};
@@ -255,8 +256,10 @@ impl ChunkIo {
     ) -> impl Stream<Item = Result<Vec<Bytes>>> + Send + use<> {
         let range = StreamedRange { io: self.clone(), layout, end: offset.saturating_add(len) };
         let stage = range.read_at_stores(offset, 0);
-        stream::unfold((range, stage), |(range, stage)| async move {
-            let (parts, stage) = range.advance(stage).await?;
+        // A gateway sends the body of an answer after its handler has returned.
+        let user = current_user().0;
+        stream::unfold((range, stage), move |(range, stage)| async move {
+            let (parts, stage) = for_user(user, range.advance(stage)).await?;
             Some((parts, (range, stage)))
         })
         .fuse()

@@ -12,7 +12,7 @@ pub fn for_user<F: Future>(user: u64, call: F) -> impl Future<Output = F::Output
 }
 
 /// Keeps the present user for `work`, which will run as a task of its own.
-pub fn for_same_user<F: Future>(work: F) -> impl Future<Output = F::Output> {
+pub(crate) fn for_same_user<F: Future>(work: F) -> impl Future<Output = F::Output> {
     USER.scope(current_user(), work)
 }
 

@@ -8,7 +8,7 @@
 use crate::fuse::admission::RequestTicket;
 use crate::kernel::CallingProcess;
 use crate::operations::Mount;
-use client::{DiskRead, LARGE_BYTES, LocalRead, Uncached, begin};
+use client::{DiskRead, LARGE_BYTES, LocalRead, Uncached, begin, for_user};
 use common::FileId;
 use fuser::ReplyData;
 use parking_lot::Mutex;
@@ -51,6 +51,7 @@ pub struct ReadRequest {
     /// In bytes.
     pub size: u32,
     pub caller: CallingProcess,
+    pub user: u64,
 }
 
 pub struct ReadDispatcher {
@@ -115,9 +116,10 @@ impl ReadDispatcher {
     }
 
     async fn read_remote(self: Arc<ReadDispatcher>, wanted: ReadRequest, reply: PendingReply) {
-        let ReadRequest { id, offset, size, caller } = wanted;
+        let ReadRequest { id, offset, size, caller, user } = wanted;
         let mount = self.mount.clone();
-        match caller.run_killable(async move { mount.reader().read(id, offset, size).await }, drop).await {
+        let read = for_user(user, async move { mount.reader().read(id, offset, size).await });
+        match caller.run_killable(read, drop).await {
             Ok(parts) if parts.len() == 1 => reply.to_kernel.data(&parts[0]),
             Ok(parts) => {
                 reply.to_kernel.data_vectored(&Vec::from_iter(parts.iter().map(|part| IoSlice::new(part))))

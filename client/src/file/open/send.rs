@@ -63,7 +63,8 @@ impl OpenFile {
 
     /// Whether a write of this file must end before this range is sent.
     fn must_wait(&self, state: &FileState, range: &Range<u64>) -> bool {
-        let is_scarce = || self.client.inner.write_budget.is_scarce(range.end.saturating_sub(range.start) as usize);
+        let is_scarce =
+            || self.client.inner.write_budget.is_scarce(range.end.saturating_sub(range.start) as usize);
         state.must_wait(range) || !state.in_flight_ranges.is_empty() && is_scarce()
     }
 
