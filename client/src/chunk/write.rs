@@ -229,12 +229,13 @@ impl ChunkIo {
                 Attempt::Ok(written)
             };
             let tried = tried.await;
-            if !matches!(tried, Ok(Ok(_))) {
-                backoff.on_attempt(
-                    attempt_began,
-                    self.conns.round_trip(&chain).for_transfer(ATTEMPT_SILENCE_MAX),
-                );
-            }
+            let silence_max = match &tried {
+                Err(FailedAttempt { refusal: None, .. }) => {
+                    self.conns.round_trip(&chain).for_transfer(ATTEMPT_SILENCE_MAX)
+                }
+                _ => ATTEMPT_SILENCE_MAX,
+            };
+            backoff.on_attempt(attempt_began, silence_max);
             let deadline = backoff.deadline();
 
             let refusal = match &tried {

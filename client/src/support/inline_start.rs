@@ -125,6 +125,22 @@ mod tests {
         done(told).await;
     }
 
+    #[tokio::test]
+    async fn detached_work_goes_on_without_its_caller_until_that_drops_it() {
+        let (tell, told) = oneshot::channel();
+        let (held, released) = oneshot::channel::<()>();
+        let mut paused = Box::pin(detached(async move {
+            tokio::task::yield_now().await;
+            tell.send(current().id()).expect("somebody waits");
+            std::future::pending::<()>().await;
+            drop(held);
+        }));
+        assert!(paused.as_mut().now_or_never().is_none());
+        done(told).await;
+        drop(paused);
+        assert!(tokio::time::timeout(LIMIT, released).await.is_ok());
+    }
+
     /// The first step is woken by another thread at random moments. None of these wake-ups may be lost.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn no_wake_up_is_lost() {

@@ -326,3 +326,49 @@ impl StagedPieces {
         self.bytes
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::ClientId;
+
+    fn id(seq: u64) -> RequestId {
+        RequestId { client: ClientId(1), seq }
+    }
+
+    /// Four writes that fill the limit, with their numbers as their times and segments.
+    fn full() -> StagedPieces {
+        let write = |number: u32| {
+            let len = STAGED_BYTES_MAX as u32 / 4;
+            let piece = StagedPiece {
+                piece: Piece { len, crcs: vec![] },
+                blocks: Blocks { segment: number, block: 0, count: 1 },
+                written: true,
+                awaited_store: None,
+                wait: Wait::default(),
+                upstream: None,
+            };
+            let pieces = [(0, piece)].into();
+            StagedWrite {
+                total_bytes: len,
+                touched_at: Time(number.into()),
+                contiguous_blocks: None,
+                waiting_chunk: None,
+                pieces,
+            }
+        };
+        StagedPieces { writes: (0..4).map(|n| (id(n.into()), write(n))).collect(), bytes: STAGED_BYTES_MAX }
+    }
+
+    #[test]
+    fn at_the_limit_the_oldest_write_makes_room_for_which_nothing_waits() {
+        let mut staged = full();
+        assert!(staged.make_room(Time(5), 1, id(9)).is_empty(), "their commits may be on their way");
+
+        staged.get_mut(id(0), 0).unwrap().written = false;
+        staged.get_mut(id(1), 0).unwrap().upstream = Some(Upstream::Store(StoreId(2)));
+        let freed = staged.make_room(Time(5) + UNUSED_AFTER, 1, id(9));
+        assert_eq!(Vec::from_iter(freed.iter().map(|blocks| blocks.segment)), [2]);
+        assert!(!staged.is_full(1));
+    }
+}
