@@ -29,7 +29,7 @@ pub(super) fn is_slow(pace: &Pace, others: impl Iterator<Item = Pace>) -> bool {
     writing.map(|other| if is_much_slower(pace, &other) { 1 } else { -1 }).sum::<i32>() > 0
 }
 
-/// It is unknown whether operations, bytes or seeks are the limit, so the disk must be slower by each of
+/// The limit of a disk can be its operations, bytes or seeks, so the disk must be slower by each of
 /// these. All its work counts for it. Of the other, only writes count, since no cache makes these quick.
 fn is_much_slower(pace: &Pace, other: &Pace) -> bool {
     let disk = pace.disk;

@@ -3,7 +3,7 @@
 //! | Sign | The store is slow if |
 //! |---|---|
 //! | This store's disk keeps writers waiting | Most partners' disks are much faster |
-//! | Data for a partner is backed up | This store can send a third one much more than the partner's host moves |
+//! | Data for a partner is backed up | A third store takes much more than the partner's host moves |
 //! | Commits wait for one partner alone | The same, unless its disk is busy and about as fast as the others |
 //!
 //! The partners are the other replicas of the chunks that are being written.

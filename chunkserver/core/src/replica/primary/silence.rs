@@ -182,7 +182,7 @@ impl Primary {
         }
     }
 
-    /// After an acknowledgement, notes the secondary that alone delayed the write. A single secondary is always
+    /// After an acknowledgement, notes the secondary that alone delayed the write. A single one is always
     /// the last, since only its records cross the network.
     pub(super) fn note_straggler(&mut self, cx: &mut Context) {
         if let Some((store, since)) = self.followers.end_straggler_wait(cx.now)
