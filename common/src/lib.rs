@@ -9,9 +9,9 @@ pub mod code;
 #[doc(hidden)]
 pub mod cold;
 pub mod erasure;
-#[doc(hidden)]
-pub mod fair;
 pub mod fence;
+#[doc(hidden)]
+pub mod flow;
 pub mod frozen_text;
 pub mod id;
 pub mod limits;
@@ -23,8 +23,6 @@ pub mod mutant;
 pub mod no_leader;
 mod principal;
 pub mod problem;
-#[doc(hidden)]
-pub mod progress;
 mod released;
 pub mod round_trip;
 pub mod rules;
@@ -32,8 +30,6 @@ pub mod time;
 pub mod units;
 #[cfg(target_arch = "x86_64")]
 mod wide_crc;
-#[doc(hidden)]
-pub mod window;
 pub mod wire;
 
 /// The version number. Packages set `CAIRN_VERSION` to their own.

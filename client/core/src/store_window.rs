@@ -1,9 +1,9 @@
 //! Makes requests wait at the client instead of in the network. A client has one window for each store and kind
 //! of traffic. Before it, users take turns, and so do the chunks of each user.
 
-use common::fair::FairQueue;
+use common::flow::fair::FairQueue;
+use common::flow::window::Window;
 use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX, WRITE_BYTES_MAX};
-use common::window::Window;
 use common::{ChunkHandle, Span, Time};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use super::stream::{Stream, frame_bytes};
 use super::{MAIN, World};
 use crate::write_behind::scheduler::{Scheduler, TaskId};
 use bytes::Bytes;
-use common::progress::Pipeline;
+use common::flow::progress::Pipeline;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::{Epoch, Span, StoreId, Time};
 use std::cell::{Cell, RefCell, RefMut};

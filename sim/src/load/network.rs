@@ -5,7 +5,7 @@
 //! when its receiver has not read for a buffer's length. No packet is lost.
 
 use crate::write_behind::scheduler::{Scheduler, TaskId};
-use common::fair::FairQueue;
+use common::flow::fair::FairQueue;
 use common::link_pace::LinkPace;
 use common::{Span, Time};
 use std::cell::{Cell, RefCell};

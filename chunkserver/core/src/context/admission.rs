@@ -6,12 +6,12 @@
 
 use crate::context::{ClientRequest, ReplyTo, piece_len};
 use crate::io::ConnId;
-use common::fair::FairQueue;
+use common::flow::fair::FairQueue;
+use common::flow::window::Window;
 use common::limits::{
     BLOCK_BYTES, CHUNK_ANSWERS_MS, CLIENT_RETRY_MS, INLINE_BYTES_MAX, PIECE_BYTES_MAX, STAGED_BYTES_MAX,
     STAGED_MS, WRITE_BYTES_MAX,
 };
-use common::window::Window;
 use common::wire::client_chunk::ClientChunk;
 use common::{Mutant, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};

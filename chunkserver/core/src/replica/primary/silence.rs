@@ -7,8 +7,8 @@ use crate::context::{Context, ReplyTo, Timer};
 use crate::io::QueryKind;
 use crate::replica::{Chunk, ChunkMut, Primary, ReplicaMut};
 use crate::server::backlog::SAMPLE_INTERVAL;
+use common::flow::progress::Wait;
 use common::limits::{APPLY_TIMEOUT_MS, BUSY_TIMEOUT_MS};
-use common::progress::Wait;
 use common::{Code, Epoch, Serial, Span, StoreId, Time};
 
 /// Requests to the masters and messages of a takeover are repeated after this time, in milliseconds.
