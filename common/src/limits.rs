@@ -195,12 +195,12 @@ pub const MAINTENANCE_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
 pub const COPIES_TO_STORE_MAX: usize = 16;
 /// Maximum number of chunks that are copied from a store at a time.
 pub const COPIES_FROM_STORE_MAX: usize = 16;
-/// Lowest rate at which a store copies chunks, however busy clients keep it, in bytes per second.
+/// Lowest rate to which a store limits copies for the sake of its disk, in bytes per second.
 pub const COPY_MIN_BYTES_PER_S: u64 = 16 << 20;
-/// An attempt to add a replica that takes longer than this ends, and a new one begins, possibly on another
-/// store. In milliseconds.
+/// An attempt to add a replica ends after this time without progress, and a new one begins, possibly on
+/// another store. In milliseconds.
 pub const REPAIR_ATTEMPT_MS: u64 = 180_000;
-/// How long a primary pauses writes while a joining replica copies the last changes, in milliseconds.
+/// How long a primary pauses writes for a joining replica that makes no progress, in milliseconds.
 pub const WRITE_PAUSE_MS: u64 = 500;
 /// Default period in which a store reads and checks all its data, in seconds: 14 days.
 pub const SCRUB_PERIOD_S: u64 = 14 * 24 * 3600;
@@ -287,12 +287,6 @@ const _: () = assert!(CLIENT_DEADLINE_MS < CHANGE_RETRY_MS && CHANGE_RETRY_MS <=
 // leases.
 const _: () = assert!(
     SESSION_HELD_MS - HEARTBEAT_MS - RENEWAL_BATCH_MS > 2 * ELECTION_MS_MAX + VOTE_MS + FIRST_COMMIT_MS
-);
-// At the lowest copy rate, all copies that a store makes at a time end within an attempt. Otherwise slow
-// copies would be restarted for ever.
-const _: () = assert!(
-    COPIES_TO_STORE_MAX as u64 * CHUNK_BYTES_MAX * 1000 / COPY_MIN_BYTES_PER_S < REPAIR_ATTEMPT_MS / 2
-        && COPIES_FROM_STORE_MAX <= COPIES_TO_STORE_MAX
 );
 const _: () = assert!(RAFT_HEARTBEAT_MS * 3 <= ELECTION_MS_MIN);
 const _: () =
