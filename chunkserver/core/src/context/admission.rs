@@ -9,8 +9,8 @@ use crate::io::ConnId;
 use common::flow::fair::FairQueue;
 use common::flow::window::Window;
 use common::limits::{
-    BLOCK_BYTES, CHUNK_ANSWERS_MS, CLIENT_RETRY_MS, INLINE_BYTES_MAX, PIECE_BYTES_MAX, STAGED_BYTES_MAX,
-    STAGED_MS, WRITE_BYTES_MAX,
+    BLOCK_BYTES, CHUNK_ANSWERS_MS, CHUNK_CLIENT_WINDOW, CLIENT_RETRY_MS, INLINE_BYTES_MAX, PIECE_BYTES_MAX,
+    STAGED_BYTES_MAX, WRITE_BYTES_MAX,
 };
 use common::wire::client_chunk::ClientChunk;
 use common::{Mutant, Span, Time};
@@ -20,11 +20,17 @@ use std::collections::{BTreeMap, BTreeSet};
 const PUSH_HORIZON: Span = Span::from_ms(200);
 /// Small writes share their connections with the acknowledgements of all chunks.
 const INLINE_HORIZON: Span = Span::from_ms(100);
-/// A connection is not read while this much of it is held.
-const HELD_BYTES_MAX: u64 = PIECE_BYTES_MAX as u64;
-/// So many connections may be in the middle of a write. Otherwise a crowd could fill the space for staged data
-/// with beginnings. The other stores of a chain stage as much here.
-const UNFINISHED_MAX: usize = STAGED_BYTES_MAX / WRITE_BYTES_MAX / 4;
+/// A connection is not read while this much of its pushes is held.
+const HELD_PUSH_BYTES_MAX: u64 = PIECE_BYTES_MAX as u64;
+/// The same for small writes. It exceeds a client's window, since their time in the socket would not count
+/// towards `INLINE_HELD_MAX`.
+const HELD_INLINE_BYTES_MAX: u64 = 2 * CHUNK_CLIENT_WINDOW * INLINE_BYTES_MAX as u64;
+/// With this many staged writes, at most `UNFINISHED_MAX` connections may be in the middle of one. Otherwise a
+/// crowd could fill the space for staged data with beginnings.
+const CROWDED_WRITES: usize = STAGED_BYTES_MAX / WRITE_BYTES_MAX / 2;
+const UNFINISHED_MAX: usize = CROWDED_WRITES / 2;
+/// A connection that has sent no fragment for this time does not count.
+const UNFINISHED_FOR: Span = Span::from_ms(10_000);
 /// A held `Write` may be a repetition, which must reach its chunk while that remembers the first answer.
 const INLINE_HELD_MAX: Span = Span::from_ms((CHUNK_ANSWERS_MS - CLIENT_RETRY_MS) / 2);
 
@@ -61,6 +67,7 @@ pub(crate) struct Admission {
     inline: Gate,
     /// The connections from which the rest of a write is due, with the time of their last fragment.
     unfinished: BTreeMap<ConnId, Time>,
+    is_crowded: bool,
 }
 
 impl Default for Admission {
@@ -69,11 +76,16 @@ impl Default for Admission {
             pushes: Gate::new(2 * WRITE_BYTES_MAX, PUSH_HORIZON),
             inline: Gate::new(2 * INLINE_BYTES_MAX, INLINE_HORIZON),
             unfinished: BTreeMap::new(),
+            is_crowded: false,
         }
     }
 }
 
 impl Admission {
+    pub fn set_staged_writes(&mut self, count: usize) {
+        self.is_crowded = count >= CROWDED_WRITES;
+    }
+
     /// Takes a request that has arrived, and returns it unless it is held. `is_begun` says that it is a further
     /// fragment of a staged write.
     pub fn offer(&mut self, now: Time, request: ClientRequest, is_begun: bool) -> Option<ClientRequest> {
@@ -99,7 +111,7 @@ impl Admission {
     }
 
     fn has_room_for_push(&self) -> bool {
-        self.pushes.window.has_room() && self.unfinished.len() < UNFINISHED_MAX
+        self.pushes.window.has_room() && (!self.is_crowded || self.unfinished.len() < UNFINISHED_MAX)
     }
 
     fn admit(&mut self, now: Time, request: &ClientRequest) {
@@ -140,13 +152,18 @@ impl Admission {
                 gate.window.on_dropped(now, bytes);
             }
         }
-        self.unfinished.retain(|_, at| now.since(*at) < Span::from_ms(STAGED_MS));
+        self.unfinished.retain(|_, at| now.since(*at) < UNFINISHED_FOR);
     }
 
-    /// Removes the small writes of each connection on which one has been held for too long.
+    /// Removes the small writes of each connection on which one has been held for too long, or for which the
+    /// store has no memory.
     pub fn take_overdue(&mut self, now: Time) -> Vec<ClientRequest> {
         let held = &mut self.inline.held;
-        let overdue = held.iter().filter(|(since, _)| now.since(*since) >= INLINE_HELD_MAX);
+        let mut bytes = 0;
+        let overdue = held.iter().filter(|(since, request)| {
+            bytes += weight(request);
+            now.since(*since) >= INLINE_HELD_MAX || bytes > STAGED_BYTES_MAX as u64
+        });
         let conns: BTreeSet<ConnId> = overdue.map(|(_, request)| request.reply_to.0).collect();
         conns.into_iter().flat_map(|conn| held.take(conn)).map(|(_, request)| request).collect()
     }
@@ -167,7 +184,8 @@ impl Admission {
     }
 
     pub fn is_backed_up(&self, conn: ConnId) -> bool {
-        self.pushes.held.cost_of(conn) + self.inline.held.cost_of(conn) >= HELD_BYTES_MAX
+        self.pushes.held.cost_of(conn) >= HELD_PUSH_BYTES_MAX
+            || self.inline.held.cost_of(conn) >= HELD_INLINE_BYTES_MAX
     }
 }
 
@@ -238,6 +256,7 @@ mod tests {
     #[test]
     fn a_crowd_cannot_begin_more_writes_than_can_be_finished() {
         let mut admission = Admission::default();
+        admission.set_staged_writes(CROWDED_WRITES);
         for conn in 0..100 {
             admission.offer(NOW, push(conn, 0), false);
             admission.on_answered(NOW, ReplyTo(conn, 0), false);
@@ -245,13 +264,16 @@ mod tests {
         assert_eq!(admission.held().count(), 100 - UNFINISHED_MAX);
         admission.on_conn_closed(0);
         assert!(admission.next_turn(NOW).is_some() && admission.next_turn(NOW).is_none());
+        admission.set_staged_writes(UNFINISHED_MAX);
+        assert!(admission.next_turn(NOW).is_some(), "silent connections alone hold nobody up");
     }
 
     #[test]
     fn a_small_write_is_not_held_until_its_chunk_has_forgotten_it() {
         let mut admission = Admission::default();
-        assert_eq!((0..3).filter_map(|n| admission.offer(NOW, small(n), false)).count(), 2);
+        assert_eq!((0..CHUNK_CLIENT_WINDOW).filter_map(|n| admission.offer(NOW, small(n), false)).count(), 2);
+        assert!(!admission.is_backed_up(9), "none waits unseen in the socket");
         assert!(admission.take_overdue(NOW + Span::from_ms(1000)).is_empty());
-        assert_eq!(admission.take_overdue(NOW + INLINE_HELD_MAX).len(), 1);
+        assert_eq!(admission.take_overdue(NOW + INLINE_HELD_MAX).len() as u64, CHUNK_CLIENT_WINDOW - 2);
     }
 }

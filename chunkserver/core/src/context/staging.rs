@@ -322,6 +322,10 @@ impl StagedPieces {
         blocks
     }
 
+    pub fn write_count(&self) -> usize {
+        self.writes.len()
+    }
+
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -79,8 +79,12 @@ impl Node {
         }
         let cx = &mut self.cx;
         cx.timer_in(REVIEW_INTERVAL_MS, Timer::ReviewWaits);
-        let is_begun = matches!(request.msg, ClientChunk::Push { request: id, index: 1.., .. }
-            if cx.staged.total_bytes(id).is_some());
+        let is_begun = match request.msg {
+            ClientChunk::Push { request: id, index, .. } => {
+                cx.staged.total_bytes(id).is_some() && cx.staged.get_mut(id, index).is_none()
+            }
+            _ => false,
+        };
         if let Some(request) = cx.admission.offer(cx.now, request, is_begun) {
             self.on_client_request(request);
         }
@@ -104,6 +108,7 @@ impl Node {
     pub(super) fn admit_held_writes(&mut self) {
         loop {
             let cx = &mut self.cx;
+            cx.admission.set_staged_writes(cx.staged.write_count());
             let is_serving = cx.current_lease().is_some();
             let next = if is_serving { cx.admission.next_turn(cx.now) } else { cx.admission.take_any() };
             let Some(request) = next else { return };
@@ -163,7 +168,7 @@ impl Node {
             Waiter::Chain(..) | Waiter::Primary(..) => None,
         });
         cx.admission.keep_moving(now, &clients.collect());
-        if !waiters.is_empty() || !cx.lists.busy.is_empty() {
+        if !waiters.is_empty() || !cx.lists.busy.is_empty() || !notices.applying.is_empty() {
             cx.timer_in(REVIEW_INTERVAL_MS, Timer::ReviewWaits);
         }
         notices.update(now, waiters.into_iter());
@@ -187,11 +192,15 @@ impl Node {
             let writers = replica.primary().map(|primary| primary.moving_writers(replica, cx));
             waiters.extend(writers.into_iter().flatten().map(Waiter::Client));
         }
+        // Beside an idle disk, a record waits for something else, such as room in the log.
+        let is_disk_busy = cx.store.queue.stalled_since().is_some();
         notices.applying.retain(|&handle| {
             let Some(chunk) = chunks.get(handle) else { return false };
             let Some(durable) = chunk.awaits_disk_after() else { return false };
             let primary = chunk.config().primary;
-            waiters.extend((primary != cx.id).then_some(Waiter::Primary(primary, handle, durable)));
+            waiters.extend(
+                (primary != cx.id && is_disk_busy).then_some(Waiter::Primary(primary, handle, durable)),
+            );
             true
         });
         waiters
