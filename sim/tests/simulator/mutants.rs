@@ -27,7 +27,6 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::LastRoundWithTail => Some(("beyond", 40)),
         Mutant::ServeAfterSession => Some(("long", 15)),
         Mutant::OneSegmentSynced => Some(("long", 412)),
-        Mutant::GoOnAfterAsked => Some(("long", 136)),
         Mutant::SurvivorWithoutTail => Some(("survivor-snapshots", 1991)),
         Mutant::CutMoves => Some(("checkpoints", 1025)),
         Mutant::LedAsNew => Some(("cradles", 174)),
@@ -176,6 +175,7 @@ fn is_found_elsewhere(mutant: Mutant) -> bool {
         mutant,
         Mutant::YoungForEver
             | Mutant::LateAnswer
+            | Mutant::GoOnAfterAsked
             | Mutant::ReadAheadUnchecked
             | Mutant::MovedBlocksFreed
             | Mutant::MovedDespiteWrite
