@@ -155,16 +155,17 @@ impl Admission {
         self.unfinished.retain(|_, at| now.since(*at) < UNFINISHED_FOR);
     }
 
-    /// Removes the small writes of each connection on which one has been held for too long, or for which the
-    /// store has no memory.
+    /// Removes the small writes of each connection on which one has been held for too long. If the store has
+    /// no memory for all, those of the connections with more than an equal share go, too.
     pub fn take_overdue(&mut self, now: Time) -> Vec<ClientRequest> {
         let held = &mut self.inline.held;
-        let mut bytes = 0;
-        let overdue = held.iter().filter(|(since, request)| {
-            bytes += weight(request);
-            now.since(*since) >= INLINE_HELD_MAX || bytes > STAGED_BYTES_MAX as u64
-        });
-        let conns: BTreeSet<ConnId> = overdue.map(|(_, request)| request.reply_to.0).collect();
+        let overdue = held.iter().filter(|(since, _)| now.since(*since) >= INLINE_HELD_MAX);
+        let mut conns: BTreeSet<ConnId> = overdue.map(|(_, request)| request.reply_to.0).collect();
+        if held.iter().map(|(_, request)| weight(request)).sum::<u64>() > STAGED_BYTES_MAX as u64 {
+            let all: BTreeSet<ConnId> = held.iter().map(|(_, request)| request.reply_to.0).collect();
+            let share = (STAGED_BYTES_MAX / all.len()) as u64;
+            conns.extend(all.into_iter().filter(|conn| held.cost_of(*conn) > share));
+        }
         conns.into_iter().flat_map(|conn| held.take(conn)).map(|(_, request)| request).collect()
     }
 
@@ -266,6 +267,23 @@ mod tests {
         assert!(admission.next_turn(NOW).is_some() && admission.next_turn(NOW).is_none());
         admission.set_staged_writes(UNFINISHED_MAX);
         assert!(admission.next_turn(NOW).is_some(), "silent connections alone hold nobody up");
+    }
+
+    #[test]
+    fn without_memory_the_connections_that_hold_most_are_refused() {
+        let mut admission = Admission::default();
+        let write = small(0);
+        for number in 0..5000 {
+            admission.offer(
+                NOW,
+                ClientRequest { reply_to: ReplyTo(number % 40, number), ..write.clone() },
+                false,
+            );
+        }
+        let modest = ReplyTo(99, 0);
+        admission.offer(NOW, ClientRequest { reply_to: modest, ..write }, false);
+        admission.take_overdue(NOW);
+        assert_eq!(Vec::from_iter(admission.held()), [modest]);
     }
 
     #[test]
