@@ -148,11 +148,31 @@ impl<T> StoreWindow<T> {
         self.window.bytes() > 0
     }
 
-    /// Whether a read that has `waited` for another store would be served much sooner here. On a full link it
-    /// is not, and would only cross that link twice.
-    pub fn is_worth_a_hedge(&self, now: Time, waited: Span) -> bool {
-        let is_measured = self.latency.0 > 0 && !self.window.is_cold(now);
-        if is_measured { waited.0 >= HEDGE_FACTOR * self.latency.0 } else { self.waiting == 0 }
+    /// How long requests have lately taken, if there were any.
+    pub fn latency(&self, now: Time) -> Option<Span> {
+        (self.latency.0 > 0 && !self.window.is_cold(now)).then_some(self.latency)
+    }
+}
+
+/// A large read that is late at one store, and could be sent to another.
+pub struct LateRead {
+    pub waited: Span,
+    /// Whether the store says that the client's requests wait in a queue that moves.
+    pub is_queued: bool,
+    /// The latencies of the two stores' windows.
+    pub latency: Option<Span>,
+    pub other_latency: Option<Span>,
+}
+
+impl LateRead {
+    /// Whether the other store would serve the read much sooner. One that is not measured is taken to be as busy
+    /// as the first, since a crowd of new clients would otherwise double the load.
+    pub fn is_worth_a_hedge(&self) -> bool {
+        let is_outwaited = |latency: Span| self.waited.0 >= HEDGE_FACTOR * latency.0;
+        match self.other_latency {
+            Some(latency) => is_outwaited(latency),
+            None => !self.is_queued && self.latency.is_none_or(is_outwaited),
+        }
     }
 }
 
@@ -191,7 +211,14 @@ mod tests {
         let place = window.try_enter(Time(0), BYTES).unwrap();
         let now = Time(0) + Span::from_ms(300);
         window.on_ended(now, place, true);
-        assert!(!window.is_worth_a_hedge(now, Span::from_ms(1000)));
-        assert!(window.is_worth_a_hedge(now, Span::from_ms(1200)));
+        let read = |ms| LateRead {
+            waited: Span::from_ms(ms),
+            is_queued: true,
+            latency: None,
+            other_latency: window.latency(now),
+        };
+        assert!(!read(1000).is_worth_a_hedge() && read(1200).is_worth_a_hedge());
+        assert!(!LateRead { other_latency: None, ..read(5000) }.is_worth_a_hedge());
+        assert!(LateRead { other_latency: None, is_queued: false, ..read(5) }.is_worth_a_hedge());
     }
 }

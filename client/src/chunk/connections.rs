@@ -239,6 +239,13 @@ impl StoreConns {
         self.sum(store, class, Conn::waiting)
     }
 
+    /// Whether a notice of the store still excuses the silence of a bulk connection.
+    pub fn has_queued_transfers(&self, store: StoreId) -> bool {
+        self.sum(store, ConnClass::Bulk, |conn| {
+            usize::from(conn.waiting() > 0 && conn.silent_for().is_zero())
+        }) > 0
+    }
+
     pub fn has_received(&self, store: StoreId, class: ConnClass, within: Duration) -> bool {
         self.sum(store, class, |conn| usize::from(conn.receive_progress().quiet() < within)) > 0
     }

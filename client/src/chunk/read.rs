@@ -303,7 +303,7 @@ impl ChunkIo {
                     let is_coming =
                         may_be_slow && self.conns.has_received(order[asked - 1], ConnClass::Bulk, quiet);
                     let would_gain = len <= LARGE_READ_BYTES
-                        || self.windows.is_worth_a_hedge(order[asked], asked_at.elapsed());
+                        || self.is_worth_a_hedge(order[asked - 1], order[asked], asked_at.elapsed());
                     if early.is_zero() && !is_coming && would_gain && self.try_hedge() {
                         hedges += 1;
                     }

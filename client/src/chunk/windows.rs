@@ -4,7 +4,7 @@
 use super::ChunkIo;
 use crate::support::boot_time::boot_time;
 use crate::support::user::current_user;
-use client_core::store_window::{Place, StoreWindow, Traffic};
+use client_core::store_window::{LateRead, Place, StoreWindow, Traffic};
 use common::{ChunkHandle, Span, StoreId};
 use common_net::NetError;
 use std::collections::HashMap;
@@ -66,11 +66,8 @@ impl StoreWindows {
             .any(|of| table.get(&(store, *of)).is_some_and(Window::is_in_use))
     }
 
-    pub fn is_worth_a_hedge(&self, store: StoreId, waited: Duration) -> bool {
-        let waited = Span(waited.as_nanos() as u64);
-        self.table()
-            .get(&(store, Traffic::Reads))
-            .is_none_or(|reads| reads.is_worth_a_hedge(boot_time(), waited))
+    fn read_latency(&self, store: StoreId) -> Option<Span> {
+        self.table().get(&(store, Traffic::Reads))?.latency(boot_time())
     }
 }
 
@@ -109,6 +106,17 @@ impl Drop for Turn {
 }
 
 impl ChunkIo {
+    /// Whether a large read that has waited for `store` should also be sent to `other`.
+    pub(super) fn is_worth_a_hedge(&self, store: StoreId, other: StoreId, waited: Duration) -> bool {
+        let read = LateRead {
+            waited: Span(waited.as_nanos() as u64),
+            is_queued: self.conns.has_queued_transfers(store),
+            latency: self.windows.read_latency(store),
+            other_latency: self.windows.read_latency(other),
+        };
+        read.is_worth_a_hedge()
+    }
+
     /// Waits until a request of this size may be sent to a store.
     pub(super) async fn wait_for_turn(
         &self,

@@ -5,7 +5,7 @@ use super::client::{Backoff, Client, ConnClass, PASSED_OVER_MAX, Patience, Setba
 use crate::write_behind::scheduler::TaskId;
 use bytes::Bytes;
 use client_core::replica_choice::{RunChoices, preferred_index, round_robin};
-use client_core::store_window::Traffic;
+use client_core::store_window::{LateRead, Traffic};
 use client_core::{HedgeBudget, HedgeDelay};
 use common::limits::{INLINE_BYTES_MAX, RUN_BYTES};
 use common::wire::ChunkConfig;
@@ -158,8 +158,15 @@ impl Race {
         let may_be_slow = client.round_trip().time() >= FAR_ROUND_TRIP
             || self.is_large() && now.since(self.began) < LARGE_READ_HEDGE_DELAY;
         let is_coming = may_be_slow && client.has_received(self.order[asked - 1], quiet);
-        let would_gain = !self.is_large()
-            || client.window(self.order[asked], Traffic::Reads).is_worth_a_hedge(now, waited);
+        let bulk = client.open_connection(self.order[asked - 1], ConnClass::Bulk);
+        let latency_at = |index: usize| client.window(self.order[index], Traffic::Reads).latency(now);
+        let read = LateRead {
+            waited,
+            is_queued: bulk.is_some_and(|open| open.silent_for() == Span(0) && !open.pending().is_empty()),
+            latency: latency_at(asked - 1),
+            other_latency: latency_at(asked),
+        };
+        let would_gain = !self.is_large() || read.is_worth_a_hedge();
         waited >= quiet && !is_coming && would_gain
     }
 

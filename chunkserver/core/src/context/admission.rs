@@ -22,7 +22,7 @@ const PUSH_HORIZON: Span = Span::from_ms(200);
 const INLINE_HORIZON: Span = Span::from_ms(100);
 /// A connection is not read while this much of its pushes is held.
 const HELD_PUSH_BYTES_MAX: u64 = PIECE_BYTES_MAX as u64;
-/// The same for small writes. It exceeds a client's window, since their time in the socket would not count
+/// The limit for small writes exceeds a client's window, since their time in the socket would not count
 /// towards `INLINE_HELD_MAX`.
 const HELD_INLINE_BYTES_MAX: u64 = 2 * CHUNK_CLIENT_WINDOW * INLINE_BYTES_MAX as u64;
 /// With this many staged writes, at most `UNFINISHED_MAX` connections may be in the middle of one. Otherwise a
