@@ -72,7 +72,10 @@ impl Write<'_> {
                 world.now().since(began),
                 self.is_pushed
             );
-            let may_retry = backoff.may_retry(world.now(), began + client.scaled(ATTEMPT_SILENCE_MAX));
+            let is_answered = matches!(setback, Setback::Refused(_));
+            let silence_max =
+                if is_answered { ATTEMPT_SILENCE_MAX } else { client.scaled(ATTEMPT_SILENCE_MAX) };
+            let may_retry = backoff.may_retry(world.now(), began + silence_max);
             assert!(may_retry && action != RetryAction::GiveUp, "a call fails: {what}");
             world.note(what);
 
