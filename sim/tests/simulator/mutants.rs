@@ -4,8 +4,8 @@
 //! runs. `SAVE=file` writes a reduced plan that finds the fault.
 #![cfg(debug_assertions)]
 
+use common::Mutant;
 use common::mutant::switch;
-use common::{Feature, Mutant};
 use sim::run::{run, shrink};
 use sim::world::plan::{Options, Plan};
 use sim::world::scenarios::scenarios;
@@ -45,11 +45,10 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::ForkWithTail => Some(("emptyings-power", 11)),
         Mutant::TrimmedTooFar => Some(("truncations", 0)),
         Mutant::CutUnasked => Some(("truncations", 2)),
-        Mutant::GoneAdmits => Some(("emptyings-power", 3)),
+        Mutant::GoneAdmits => Some(("emptyings-power", 7)),
         Mutant::StampWithTail => Some(("emptyings-power", 16)),
         Mutant::ReadUnresolved => Some(("cuts", 12)),
-        Mutant::HomeAnyway => Some(("scattered", 68)),
-        Mutant::CopyOnMoved => Some(("long", 1028)),
+        Mutant::HomeAnyway => Some(("scattered", 87)),
         Mutant::NoStamp => Some(("snapshots-power", 64)),
         Mutant::NoFloor => Some(("loss", 49)),
         Mutant::ForkEarly => Some(("snapshots", 454)),
@@ -176,6 +175,7 @@ fn is_found_elsewhere(mutant: Mutant) -> bool {
         Mutant::YoungForEver
             | Mutant::LateAnswer
             | Mutant::GoOnAfterAsked
+            | Mutant::CopyOnMoved
             | Mutant::ReadAheadUnchecked
             | Mutant::MovedBlocksFreed
             | Mutant::MovedDespiteWrite
@@ -244,10 +244,8 @@ fn search(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
         let rough_disks = options.rough_disks && is_any_seed;
         let young_chunks = options.young_chunks && is_any_seed;
         let compactions = options.compactions && is_any_seed;
-        let mut plan =
+        let plan =
             Plan::new(name, Options { rough_disks, young_chunks, compactions, ..options.clone() }, seed);
-        // This mistake of a store shows in about one run of a thousand, and its seed is that of earlier masters.
-        plan.rules = (mutant == Mutant::CopyOnMoved).then_some(Feature::NeedlessCopies.version() - 1);
         let failure = run(&plan).err()?;
         if let Ok(file) = std::env::var("SAVE") {
             std::fs::write(file, serde_json::to_string_pretty(&shrink(&plan)).unwrap() + "\n").unwrap();

@@ -46,6 +46,7 @@ const BROKEN: &[(&str, Mutant)] = &[
     ("20-young-chunk", Mutant::YoungForEver),
     ("21-late-answer", Mutant::LateAnswer),
     ("24-slow-copy", Mutant::GoOnAfterAsked),
+    ("25-unsaved-checksums", Mutant::CopyOnMoved),
 ];
 
 fn is_update() -> bool {

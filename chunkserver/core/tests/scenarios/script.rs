@@ -4,6 +4,7 @@
 //! The group:
 //! - `start s1 s2 s3 "x"`: a chunk on these stores that contains "x" and is at rest. Only the result is
 //!   printed.
+//! - `fill 20`: 20 appends of 60,000 bytes to `c2` fill the logs of its stores. Only the result is printed.
 //! - `deliver`: delivers all messages, and what follows from them. `deliver s1 s2`: only those on their way
 //!   from s1 to s2.
 //! - `lose s1 s2`: loses the messages on their way from s1 to s2.
@@ -106,6 +107,7 @@ impl Script {
             return self.start(what);
         }
         match *command.split(' ').collect::<Vec<_>>() {
+            ["fill", count] => self.fill(number(count)),
             ["deliver"] => group.deliver_all(&self.held),
             ["deliver", "masters"] => group.deliver_late_answers(),
             ["deliver", from, to] => group.deliver(store(from), store(to), false),
@@ -136,6 +138,15 @@ impl Script {
         for id in stores.split(' ') {
             self.client("Z2", &format!("read to {id}"));
             self.group.answer(ChunkHandle(1));
+        }
+        self.group.forget_output();
+    }
+
+    fn fill(&mut self, count: u64) {
+        let append = format!("append \"{}\" of c2", "x".repeat(60_000));
+        for seq in 1..=count {
+            self.client(&format!("Y{seq}"), &append);
+            self.group.deliver_all(&self.held);
         }
         self.group.forget_output();
     }
