@@ -31,7 +31,7 @@ pub(crate) enum Timer {
     ReportCorrupt(ChunkHandle),
     /// Some clients have been idle for so long that their cached replies can be evicted.
     ExpireClients(ChunkHandle),
-    /// The store looks at all who wait for it (`node/flow.rs`).
+    /// The store checks its unanswered requests for progress (`node/flow.rs`).
     ReviewWaits,
     /// The mover or the compaction may take its next step.
     MoverStep,

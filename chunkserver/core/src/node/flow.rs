@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const REVIEW_INTERVAL_MS: u64 = 100;
 
-/// Somebody who waits for this store.
+/// A client or another store with a request that this store has not answered yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Waiter {
     Client(ReplyTo),
@@ -33,7 +33,7 @@ struct Schedule {
     due: Time,
 }
 
-/// Who gets a notice, and when.
+/// The schedule of the progress notices that this store sends to waiting clients and stores.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Notices {
     waiters: BTreeMap<Waiter, Schedule>,
@@ -179,7 +179,7 @@ impl Node {
         }
     }
 
-    /// All who wait for their turn, for the disk, or for another store that makes progress.
+    /// The requests that wait for admission, for the disk, or for another store that makes progress.
     fn moving_waiters(&mut self) -> Vec<Waiter> {
         let Node { chunks, cx, notices: Some(notices), .. } = self else { return vec![] };
         let mut waiters: Vec<_> =
