@@ -133,6 +133,10 @@ pub struct Options {
     /// fourth seed confirms anyway, which exposes many more requests to the faults.
     #[serde(default)]
     pub young_chunks: bool,
+    /// Whether stores hold writes back, send notices of progress and compare their speeds, as real ones do.
+    /// Saved plans without it keep the order of events for which they were saved.
+    #[serde(default)]
+    pub flow_control: bool,
     /// Whether a quarter of the seeds run compactions in place of the additional checkpoints.
     #[serde(default)]
     pub compactions: bool,

@@ -31,6 +31,9 @@ impl World {
         self.servers[n].start(confirms_young_chunks);
         self.trace.push(format!("{} restart {n}", self.now.0));
         self.register(n);
+        if self.plan.options.flow_control {
+            self.send_input(n, Input::BeginFlowControl);
+        }
         if self.plan.options.hard_disks {
             self.send_input(n, Input::BeginProbes);
         }

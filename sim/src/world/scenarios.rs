@@ -15,6 +15,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
         checkpoints: 2,
         rough_disks: true,
         young_chunks: true,
+        flow_control: true,
         compactions: true,
         ..Options::default()
     };
@@ -78,6 +79,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
         slow_links: 3,
         varied: true,
         young_chunks: true,
+        flow_control: true,
         compactions: true,
         set_backs: 1,
         policies: 3,

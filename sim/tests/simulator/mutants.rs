@@ -238,14 +238,15 @@ fn search(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
     (0..runs).find_map(|n| {
         let (name, options) = &scenarios[(n % scenarios.len() as u64) as usize];
         let seed = first + n / scenarios.len() as u64;
-        // The seeds above were found with disks that do not fail, and with stores that ask about every chunk
-        // and do not compact. These show most mistakes sooner.
+        // The seeds above were found with disks that do not fail, and with stores that ask about every chunk,
+        // do not compact and hold no writes back. These show most mistakes sooner.
         let is_any_seed = made_for(mutant).is_none();
         let rough_disks = options.rough_disks && is_any_seed;
         let young_chunks = options.young_chunks && is_any_seed;
         let compactions = options.compactions && is_any_seed;
-        let plan =
-            Plan::new(name, Options { rough_disks, young_chunks, compactions, ..options.clone() }, seed);
+        let flow_control = options.flow_control && is_any_seed;
+        let options = Options { rough_disks, young_chunks, compactions, flow_control, ..options.clone() };
+        let plan = Plan::new(name, options, seed);
         let failure = run(&plan).err()?;
         if let Ok(file) = std::env::var("SAVE") {
             std::fs::write(file, serde_json::to_string_pretty(&shrink(&plan)).unwrap() + "\n").unwrap();
