@@ -32,5 +32,5 @@ pub use newest_configs::NewestConfigs;
 pub use outages::Outages;
 pub use read_ahead::ReadAhead;
 pub use request_counter::{RequestCounter, RequestTicket};
-pub use retry::{Attempts, RetryAction, retry_action};
+pub use retry::{Attempts, RetryAction, counted_attempt_time, retry_action};
 pub use write_numbers::WriteNumbers;

@@ -1,7 +1,18 @@
 //! How a client reacts to a refusal, and how long it repeats a request without an answer.
 
 use common::limits::{CHANGE_RETRY_MS, CLIENT_RETRY_MS};
+use common::round_trip::RoundTrip;
 use common::{Code, Mutant, Span, Time};
+use std::time::Duration;
+
+/// On a local network, an attempt at one store that takes longer has had progress. It covers connecting, too.
+const ATTEMPT_SILENCE_MAX: Duration = Duration::from_secs(2);
+
+/// How much of an attempt at one store counts against the deadline of its call. That grows with the distance,
+/// but not with the queue of a full link, where one attempt could otherwise use up the whole deadline.
+pub fn counted_attempt_time(round_trip: RoundTrip) -> Duration {
+    round_trip.behind(Duration::ZERO).for_transfer(ATTEMPT_SILENCE_MAX)
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryAction {

@@ -148,30 +148,30 @@ impl<T> StoreWindow<T> {
         self.window.bytes() > 0
     }
 
-    /// How long requests have lately taken, if there were any.
-    pub fn latency(&self, now: Time) -> Option<Span> {
-        (self.latency.0 > 0 && !self.window.is_cold(now)).then_some(self.latency)
+    /// `is_queued` says that the store sends notices for the client's transfers.
+    pub fn load(&self, now: Time, is_queued: bool) -> StoreLoad {
+        let latency = (self.latency.0 > 0 && !self.window.is_cold(now)).then_some(self.latency);
+        StoreLoad { latency, is_asked: self.is_in_use(), is_queued }
     }
 }
 
-/// A large read that is late at one store, and could be sent to another.
-pub struct LateRead {
-    pub waited: Span,
-    /// Whether the store says that the client's requests wait in a queue that moves.
-    pub is_queued: bool,
-    /// The latencies of the two stores' windows.
-    pub latency: Option<Span>,
-    pub other_latency: Option<Span>,
+/// What a client knows of how long its requests wait at a store. The default is that of an unused one.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StoreLoad {
+    /// How long requests have lately taken, if there were any.
+    latency: Option<Span>,
+    is_asked: bool,
+    is_queued: bool,
 }
 
-impl LateRead {
-    /// Whether the other store would serve the read much sooner. One that is not measured is taken to be as busy
-    /// as the first, since a crowd of new clients would otherwise double the load.
-    pub fn is_worth_a_hedge(&self) -> bool {
-        let is_outwaited = |latency: Span| self.waited.0 >= HEDGE_FACTOR * latency.0;
-        match self.other_latency {
-            Some(latency) => is_outwaited(latency),
-            None => !self.is_queued && self.latency.is_none_or(is_outwaited),
+impl StoreLoad {
+    /// Whether another store would serve a large read much sooner, after it has waited this long here. One that
+    /// is not measured gets a single read as a trial, since a crowd of new clients would otherwise double the load.
+    pub fn is_worth_a_hedge(self, waited: Span, other: StoreLoad) -> bool {
+        let is_outwaited = |latency: Span| waited.0 >= HEDGE_FACTOR * latency.0;
+        match other.latency {
+            Some(latency) => is_outwaited(latency) && !(self.is_queued && other.is_queued),
+            None => !self.is_queued && !other.is_asked && self.latency.is_none_or(is_outwaited),
         }
     }
 }
@@ -211,14 +211,23 @@ mod tests {
         let place = window.try_enter(Time(0), BYTES).unwrap();
         let now = Time(0) + Span::from_ms(300);
         window.on_ended(now, place, true);
-        let read = |ms| LateRead {
-            waited: Span::from_ms(ms),
-            is_queued: true,
-            latency: None,
-            other_latency: window.latency(now),
+        let busy = window.load(now, true);
+        let hedges = |ms, other| busy.is_worth_a_hedge(Span::from_ms(ms), other);
+        assert!(!hedges(1000, window.load(now, false)) && hedges(1200, window.load(now, false)));
+        assert!(!hedges(5000, busy) && !hedges(5000, StoreLoad::default()));
+    }
+
+    #[test]
+    fn an_unused_store_gets_one_hedge_until_it_has_answered() {
+        let mut other = StoreWindow::<()>::new(Traffic::Reads);
+        let now = Time(1000);
+        let hedges = |other: &StoreWindow<()>| {
+            StoreLoad::default().is_worth_a_hedge(Span::from_ms(5), other.load(now, false))
         };
-        assert!(!read(1000).is_worth_a_hedge() && read(1200).is_worth_a_hedge());
-        assert!(!LateRead { other_latency: None, ..read(5000) }.is_worth_a_hedge());
-        assert!(LateRead { other_latency: None, is_queued: false, ..read(5) }.is_worth_a_hedge());
+        assert!(hedges(&other));
+        let place = other.try_enter(Time(0), BYTES).unwrap();
+        assert!(!hedges(&other));
+        other.on_ended(now, place, true);
+        assert!(hedges(&other));
     }
 }

@@ -15,7 +15,7 @@ use client_core::conn_choice::Transfer;
 use client_core::reachability::Failover;
 use client_core::replica_choice::{preferred_index, round_robin};
 use client_core::store_window::Traffic;
-use client_core::{ChunkRange, Layout, strip_choice};
+use client_core::{ChunkRange, Layout, counted_attempt_time, strip_choice};
 use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX, RUN_BYTES};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::{ChunkConfig, Piece};
@@ -29,8 +29,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 const READ_PATIENCE: Patience = Patience { quiet: Duration::from_millis(1000), most: PASSED_OVER_MAX };
-/// A request to one store that takes longer has had progress. It covers connecting, too.
-const READ_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// A larger read can be slow on a shared link, where hedging would only add load. So while its data keeps
 /// arriving, such a read is hedged only after `LARGE_READ_HEDGE_DELAY`.
 const LARGE_READ_BYTES: u32 = INLINE_BYTES_MAX as u32;
@@ -159,7 +157,7 @@ impl ChunkIo {
                     Ok(data) => return Ok(data),
                     Err(failure) => failure,
                 };
-                let silence_max = self.conns.round_trip(&order).for_transfer(READ_SILENCE_MAX);
+                let silence_max = counted_attempt_time(self.conns.round_trip(&order));
                 backoff.on_attempt(attempt_began, silence_max * order.len() as u32);
                 if backoff.is_over() {
                     return Err(Error::Unreadable { what: config.handle.to_string(), last });

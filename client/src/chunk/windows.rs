@@ -4,7 +4,7 @@
 use super::ChunkIo;
 use crate::support::boot_time::boot_time;
 use crate::support::user::current_user;
-use client_core::store_window::{LateRead, Place, StoreWindow, Traffic};
+use client_core::store_window::{Place, StoreLoad, StoreWindow, Traffic};
 use common::{ChunkHandle, Span, StoreId};
 use common_net::NetError;
 use std::collections::HashMap;
@@ -66,8 +66,11 @@ impl StoreWindows {
             .any(|of| table.get(&(store, *of)).is_some_and(Window::is_in_use))
     }
 
-    fn read_latency(&self, store: StoreId) -> Option<Span> {
-        self.table().get(&(store, Traffic::Reads))?.latency(boot_time())
+    fn read_load(&self, store: StoreId, is_queued: bool) -> StoreLoad {
+        self.table()
+            .get(&(store, Traffic::Reads))
+            .map(|window| window.load(boot_time(), is_queued))
+            .unwrap_or_default()
     }
 }
 
@@ -108,13 +111,8 @@ impl Drop for Turn {
 impl ChunkIo {
     /// Whether a large read that has waited for `store` should also be sent to `other`.
     pub(super) fn is_worth_a_hedge(&self, store: StoreId, other: StoreId, waited: Duration) -> bool {
-        let read = LateRead {
-            waited: Span(waited.as_nanos() as u64),
-            is_queued: self.conns.has_queued_transfers(store),
-            latency: self.windows.read_latency(store),
-            other_latency: self.windows.read_latency(other),
-        };
-        read.is_worth_a_hedge()
+        let load = |store| self.windows.read_load(store, self.conns.has_queued_transfers(store));
+        load(store).is_worth_a_hedge(Span(waited.as_nanos() as u64), load(other))
     }
 
     /// Waits until a request of this size may be sent to a store.

@@ -10,7 +10,7 @@ use crate::{Error, Result};
 use bytes::Bytes;
 use client_core::reachability::Failover;
 use client_core::store_window::Traffic;
-use client_core::{Attempts, RequestTicket, RetryAction};
+use client_core::{Attempts, RequestTicket, RetryAction, counted_attempt_time};
 use common::limits::{INLINE_BYTES_MAX, WRITE_SILENT_MS};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::{ChunkConfig, Piece};
@@ -22,8 +22,6 @@ use std::time::{Duration, Instant};
 
 /// An attempt ends after this time without progress. The primary may be waiting for a new configuration.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_millis(WRITE_SILENT_MS);
-/// An attempt that takes longer has had progress. It covers connecting, the push and the commit.
-const ATTEMPT_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// The parts of a write that stay the same across retries.
 struct Write<'a> {
@@ -229,13 +227,7 @@ impl ChunkIo {
                 Attempt::Ok(written)
             };
             let tried = tried.await;
-            let silence_max = match &tried {
-                Err(FailedAttempt { refusal: None, .. }) => {
-                    self.conns.round_trip(&chain).for_transfer(ATTEMPT_SILENCE_MAX)
-                }
-                _ => ATTEMPT_SILENCE_MAX,
-            };
-            backoff.on_attempt(attempt_began, silence_max);
+            backoff.on_attempt(attempt_began, counted_attempt_time(self.conns.round_trip(&chain)));
             let deadline = backoff.deadline();
 
             let refusal = match &tried {

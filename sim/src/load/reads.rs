@@ -5,8 +5,8 @@ use super::client::{Backoff, Client, ConnClass, PASSED_OVER_MAX, Patience, Setba
 use crate::write_behind::scheduler::TaskId;
 use bytes::Bytes;
 use client_core::replica_choice::{RunChoices, preferred_index, round_robin};
-use client_core::store_window::{LateRead, Traffic};
-use client_core::{HedgeBudget, HedgeDelay};
+use client_core::store_window::Traffic;
+use client_core::{HedgeBudget, HedgeDelay, counted_attempt_time};
 use common::limits::{INLINE_BYTES_MAX, RUN_BYTES};
 use common::wire::ChunkConfig;
 use common::wire::client_chunk::ClientChunk;
@@ -16,9 +16,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const PATIENCE: Patience = Patience { quiet: Span::from_ms(1000), passed_over: PASSED_OVER_MAX };
-/// A request to one store that takes longer has had progress.
-const SILENCE_MAX: Span = Span::from_ms(2000);
 const LARGE_READ_HEDGE_DELAY: Span = Span::from_ms(1000);
+const TIMER_SPREAD_NS: u64 = 100_000;
 const FAR_ROUND_TRIP: Duration = Duration::from_millis(10);
 
 /// What a client has learned from its reads.
@@ -75,7 +74,8 @@ impl Client {
             if let Some(data) = race.run().await {
                 return data;
             }
-            let silent_at = race.began + Span(self.scaled(SILENCE_MAX).0 * race.order.len() as u64);
+            let silent_at =
+                race.began + span(counted_attempt_time(self.round_trip()) * race.order.len() as u32);
             assert!(
                 backoff.may_retry(world.now(), silent_at),
                 "a call fails: no replica reads {}",
@@ -136,7 +136,9 @@ impl Race {
                 asked += 1;
                 asked_at = scheduler.now();
             }
-            let due = if asked < self.order.len() { scheduler.now() + hedge_after } else { Time::NEVER };
+            // A real client sends one hedge before it decides on the next, so no two are due at the same moment.
+            let pause = Span(hedge_after.0 + scheduler.random(0..TIMER_SPREAD_NS));
+            let due = if asked < self.order.len() { scheduler.now() + pause } else { Time::NEVER };
             scheduler.wait(due).await;
             if let Some(winner) = self.winner.take() {
                 self.record(&winner, hedges);
@@ -158,15 +160,13 @@ impl Race {
         let may_be_slow = client.round_trip().time() >= FAR_ROUND_TRIP
             || self.is_large() && now.since(self.began) < LARGE_READ_HEDGE_DELAY;
         let is_coming = may_be_slow && client.has_received(self.order[asked - 1], quiet);
-        let bulk = client.open_connection(self.order[asked - 1], ConnClass::Bulk);
-        let latency_at = |index: usize| client.window(self.order[index], Traffic::Reads).latency(now);
-        let read = LateRead {
-            waited,
-            is_queued: bulk.is_some_and(|open| open.silent_for() == Span(0) && !open.pending().is_empty()),
-            latency: latency_at(asked - 1),
-            other_latency: latency_at(asked),
-        };
-        let would_gain = !self.is_large() || read.is_worth_a_hedge();
+        let [late, other] = [self.order[asked - 1], self.order[asked]].map(|store| {
+            let bulk = client.open_connection(store, ConnClass::Bulk);
+            let is_queued =
+                bulk.is_some_and(|open| open.silent_for() == Span(0) && !open.pending().is_empty());
+            client.window(store, Traffic::Reads).load(now, is_queued)
+        });
+        let would_gain = !self.is_large() || late.is_worth_a_hedge(waited, other);
         waited >= quiet && !is_coming && would_gain
     }
 

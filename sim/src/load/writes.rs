@@ -1,10 +1,10 @@
 //! The attempts of a write, as in `client/src/chunk/write.rs` and `push.rs`.
 
-use super::client::{Backoff, Client, ConnClass, PASSED_OVER_MAX, Patience, Setback};
+use super::client::{Backoff, Client, ConnClass, PASSED_OVER_MAX, Patience, Setback, span};
 use bytes::Bytes;
 use client_core::push::Fragments;
 use client_core::store_window::Traffic;
-use client_core::{Attempts, RetryAction, retry_action};
+use client_core::{Attempts, RetryAction, counted_attempt_time, retry_action};
 use common::limits::{INLINE_BYTES_MAX, WRITE_SILENT_MS};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::{ChunkConfig, Piece};
@@ -13,8 +13,6 @@ use common::{Code, RequestId, Span, StoreId};
 const SILENCE: Span = Span::from_ms(WRITE_SILENT_MS);
 const PUSH_PATIENCE: Patience = Patience { quiet: SILENCE, passed_over: PASSED_OVER_MAX };
 const COMMIT_PATIENCE: Patience = Patience { quiet: SILENCE, passed_over: SILENCE };
-/// An attempt that takes longer has had progress.
-const ATTEMPT_SILENCE_MAX: Span = Span::from_ms(2000);
 const NUMBER_POLL_MS: u64 = 10;
 
 struct Write<'a> {
@@ -72,9 +70,7 @@ impl Write<'_> {
                 world.now().since(began),
                 self.is_pushed
             );
-            let is_answered = matches!(setback, Setback::Refused(_));
-            let silence_max =
-                if is_answered { ATTEMPT_SILENCE_MAX } else { client.scaled(ATTEMPT_SILENCE_MAX) };
+            let silence_max = span(counted_attempt_time(client.round_trip()));
             let may_retry = backoff.may_retry(world.now(), began + silence_max);
             assert!(may_retry && action != RetryAction::GiveUp, "a call fails: {what}");
             world.note(what);
