@@ -8,9 +8,9 @@ pub(super) const MIB: u64 = 1 << 20;
 /// The streams of a seed write for about this time, unless that is more than `VOLUME_MIB_MAX`.
 const WRITING_S: u64 = 10;
 const VOLUME_MIB_MAX: u64 = 512;
-/// A seed has no more streams than can make one write each in this time. In queues of many minutes, calls do
-/// fail: a write may be repeated only for `CLIENT_RETRY_MS`.
-const ROUND_S_MAX: u64 = 60;
+/// A seed with a fault has no more streams than can make one write each in this time. A write whose primary
+/// fails may be repeated only for `CLIENT_RETRY_MS`, so in longer queues its outcome stays unknown.
+const FAULTY_ROUND_S_MAX: u64 = 60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -83,12 +83,13 @@ impl Plan {
             fault: None,
         };
         let volume_mib = (WRITING_S * plan.write_bytes_per_s() / MIB).min(VOLUME_MIB_MAX);
-        let streams = plan.streams.min(ROUND_S_MAX * plan.write_bytes_per_s() / MIB);
-        Plan { streams, stream_mib: (volume_mib / streams).clamp(1, CHUNK_BYTES_MAX / MIB), ..plan }
+        Plan { stream_mib: (volume_mib / plan.streams).clamp(1, CHUNK_BYTES_MAX / MIB), ..plan }
     }
 
     pub fn faulty(seed: u64) -> Plan {
-        Plan { fault: Some(Fault::ALL[seed as usize % Fault::ALL.len()]), ..Plan::healthy(seed) }
+        let plan = Plan::healthy(seed);
+        let streams = plan.streams.min(FAULTY_ROUND_S_MAX * plan.write_bytes_per_s() / MIB);
+        Plan { streams, fault: Some(Fault::ALL[seed as usize % Fault::ALL.len()]), ..plan }
     }
 
     pub(super) fn link_bytes_per_s(&self) -> u64 {

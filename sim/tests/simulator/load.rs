@@ -73,6 +73,16 @@ fn a_thousand_clients_are_served_on_the_slowest_and_the_fastest_links() {
 }
 
 #[test]
+#[ignore = "second tier: it takes half a minute"]
+fn plans_that_failed_once() {
+    // New clients hedged all their reads, fetches swamped the disks, and one attempt used up a deadline.
+    let long_queue = Plan { streams: 256, ..Plan::faulty(6080) };
+    assert_all_pass([Plan::healthy(5011), Plan::faulty(6059), long_queue]);
+    // Small writes were refused for their age until they could not be repeated.
+    assert_all_pass([Plan::healthy(6022)]);
+}
+
+#[test]
 fn a_seed_determines_its_run() {
     let plan = Plan { clients: 2, streams: 4, ..SLOW_LINKS };
     let [first, second] = [plan; 2].map(|plan| run(plan, true).unwrap().stats.fingerprint);

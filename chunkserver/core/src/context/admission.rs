@@ -9,11 +9,11 @@ use crate::io::ConnId;
 use common::flow::fair::FairQueue;
 use common::flow::window::Window;
 use common::limits::{
-    BLOCK_BYTES, CHUNK_ANSWERS_MS, CHUNK_CLIENT_WINDOW, CLIENT_RETRY_MS, INLINE_BYTES_MAX, PIECE_BYTES_MAX,
-    STAGED_BYTES_MAX, WRITE_BYTES_MAX,
+    BLOCK_BYTES, CHUNK_CLIENT_WINDOW, INLINE_BYTES_MAX, PIECE_BYTES_MAX, STAGED_BYTES_MAX, WRITE_BYTES_MAX,
 };
 use common::wire::client_chunk::ClientChunk;
 use common::{Mutant, Span, Time};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Hard disks need a queue of this length to write whole runs.
@@ -22,8 +22,8 @@ const PUSH_HORIZON: Span = Span::from_ms(200);
 const INLINE_HORIZON: Span = Span::from_ms(100);
 /// A connection is not read while this much of its pushes is held.
 const HELD_PUSH_BYTES_MAX: u64 = PIECE_BYTES_MAX as u64;
-/// The limit for small writes exceeds a client's window, since their time in the socket would not count
-/// towards `INLINE_HELD_MAX`.
+/// A connection with this much of small writes held has sent twice a client's window. They are refused, since
+/// `take_answered` would not see those that wait in the socket.
 const HELD_INLINE_BYTES_MAX: u64 = 2 * CHUNK_CLIENT_WINDOW * INLINE_BYTES_MAX as u64;
 /// With this many staged writes, at most `UNFINISHED_MAX` connections may be in the middle of one. Otherwise a
 /// crowd could fill the space for staged data with beginnings.
@@ -31,8 +31,6 @@ const CROWDED_WRITES: usize = STAGED_BYTES_MAX / WRITE_BYTES_MAX / 2;
 const UNFINISHED_MAX: usize = CROWDED_WRITES / 2;
 /// A connection that has sent no fragment for this time does not count.
 const UNFINISHED_FOR: Span = Span::from_ms(10_000);
-/// A held `Write` may be a repetition, which must reach its chunk while that remembers the first answer.
-const INLINE_HELD_MAX: Span = Span::from_ms((CHUNK_ANSWERS_MS - CLIENT_RETRY_MS) / 2);
 
 /// The writes of one size: small ones never wait behind streams.
 #[derive(Clone, Debug)]
@@ -40,7 +38,7 @@ struct Gate {
     window: Window,
     /// The requests in the window, with their weights.
     admitted: BTreeMap<ReplyTo, u64>,
-    held: FairQueue<ConnId, (Time, ClientRequest)>,
+    held: FairQueue<ConnId, ClientRequest>,
 }
 
 fn weight(request: &ClientRequest) -> u64 {
@@ -103,7 +101,7 @@ impl Admission {
             _ => return Some(request),
         };
         if !may_pass {
-            gate.held.push(conn, weight(&request), (now, request));
+            gate.held.push(conn, weight(&request), request);
             return None;
         }
         self.admit(now, &request);
@@ -128,10 +126,18 @@ impl Admission {
     /// The held request whose turn it is, if there is room for it.
     pub fn next_turn(&mut self, now: Time) -> Option<ClientRequest> {
         let small = if self.inline.window.has_room() { self.inline.held.pop() } else { None };
-        let (_, (_, request)) =
+        let (_, request) =
             small.or_else(|| if self.has_room_for_push() { self.pushes.held.pop() } else { None })?;
         self.admit(now, &request);
         Some(request)
+    }
+
+    /// A replica fetches the data of this commit, since its push has reached only a part of the chain. So the
+    /// data is on its way again, and takes room in the window until the commit is answered.
+    pub fn on_fetched_write(&mut self, now: Time, commit: ReplyTo, bytes: u64) {
+        if let Entry::Vacant(place) = self.pushes.admitted.entry(commit) {
+            self.pushes.window.on_sent(now, *place.insert(bytes));
+        }
     }
 
     pub fn on_answered(&mut self, now: Time, to: ReplyTo, is_refused: bool) {
@@ -155,23 +161,34 @@ impl Admission {
         self.unfinished.retain(|_, at| now.since(*at) < UNFINISHED_FOR);
     }
 
-    /// Removes the small writes of each connection on which one has been held for too long. If the store has
-    /// no memory for all, those of the connections with more than an equal share go, too.
-    pub fn take_overdue(&mut self, now: Time) -> Vec<ClientRequest> {
+    /// Removes the small writes whose chunk has an answer already. If such a repetition waited until the chunk
+    /// has forgotten that, it would take effect twice.
+    pub fn take_answered(&mut self, has_answer: impl Fn(&ClientRequest) -> bool) -> Vec<ClientRequest> {
         let held = &mut self.inline.held;
-        let overdue = held.iter().filter(|(since, _)| now.since(*since) >= INLINE_HELD_MAX);
-        let mut conns: BTreeSet<ConnId> = overdue.map(|(_, request)| request.reply_to.0).collect();
-        if held.iter().map(|(_, request)| weight(request)).sum::<u64>() > STAGED_BYTES_MAX as u64 {
-            let all: BTreeSet<ConnId> = held.iter().map(|(_, request)| request.reply_to.0).collect();
-            let share = (STAGED_BYTES_MAX / all.len()) as u64;
-            conns.extend(all.into_iter().filter(|conn| held.cost_of(*conn) > share));
+        let repetitions = held.iter().filter(|request| has_answer(request));
+        let conns: BTreeSet<ConnId> = repetitions.map(|request| request.reply_to.0).collect();
+        let (answered, new): (Vec<_>, _) =
+            conns.into_iter().flat_map(|conn| held.take(conn)).partition(has_answer);
+        new.into_iter().for_each(|request| held.push(request.reply_to.0, weight(&request), request));
+        answered
+    }
+
+    /// Removes the small writes of each connection that holds too many. If the store has no memory for all,
+    /// that is more than an equal share.
+    pub fn take_excess(&mut self) -> Vec<ClientRequest> {
+        let held = &mut self.inline.held;
+        let mut conns: BTreeSet<ConnId> = held.iter().map(|request| request.reply_to.0).collect();
+        let mut limit = HELD_INLINE_BYTES_MAX;
+        if held.iter().map(weight).sum::<u64>() > STAGED_BYTES_MAX as u64 {
+            limit = limit.min((STAGED_BYTES_MAX / conns.len()) as u64);
         }
-        conns.into_iter().flat_map(|conn| held.take(conn)).map(|(_, request)| request).collect()
+        conns.retain(|conn| held.cost_of(*conn) >= limit);
+        conns.into_iter().flat_map(|conn| held.take(conn)).collect()
     }
 
     /// Removes a held request, whether or not there is room for it.
     pub fn take_any(&mut self) -> Option<ClientRequest> {
-        self.inline.held.pop().or_else(|| self.pushes.held.pop()).map(|(_, (_, request))| request)
+        self.inline.held.pop().or_else(|| self.pushes.held.pop()).map(|(_, request)| request)
     }
 
     pub fn on_conn_closed(&mut self, conn: ConnId) {
@@ -181,7 +198,7 @@ impl Admission {
     }
 
     pub fn held(&self) -> impl Iterator<Item = ReplyTo> {
-        self.pushes.held.iter().chain(self.inline.held.iter()).map(|(_, request)| request.reply_to)
+        self.pushes.held.iter().chain(self.inline.held.iter()).map(|request| request.reply_to)
     }
 
     pub fn is_backed_up(&self, conn: ConnId) -> bool {
@@ -282,16 +299,39 @@ mod tests {
         }
         let modest = ReplyTo(99, 0);
         admission.offer(NOW, ClientRequest { reply_to: modest, ..write }, false);
-        admission.take_overdue(NOW);
+        admission.take_excess();
         assert_eq!(Vec::from_iter(admission.held()), [modest]);
     }
 
     #[test]
-    fn a_small_write_is_not_held_until_its_chunk_has_forgotten_it() {
+    fn no_small_write_waits_unseen_in_its_socket() {
         let mut admission = Admission::default();
         assert_eq!((0..CHUNK_CLIENT_WINDOW).filter_map(|n| admission.offer(NOW, small(n), false)).count(), 2);
-        assert!(!admission.is_backed_up(9), "none waits unseen in the socket");
-        assert!(admission.take_overdue(NOW + Span::from_ms(1000)).is_empty());
-        assert_eq!(admission.take_overdue(NOW + INLINE_HELD_MAX).len() as u64, CHUNK_CLIENT_WINDOW - 2);
+        assert!(!admission.is_backed_up(9) && admission.take_excess().is_empty());
+        while !admission.is_backed_up(9) {
+            admission.offer(NOW, small(99), false);
+        }
+        assert_eq!(admission.take_excess().len() as u64, 2 * CHUNK_CLIENT_WINDOW);
+        assert!(!admission.is_backed_up(9));
+    }
+
+    #[test]
+    fn repetitions_leave_the_queue_and_the_others_keep_their_order() {
+        let mut admission = Admission::default();
+        (0..6).for_each(|n| drop(admission.offer(NOW, small(n), false)));
+        let answered = admission.take_answered(|request| request.reply_to.1 == 4);
+        assert_eq!(Vec::from_iter(answered.iter().map(|request| request.reply_to.1)), [4]);
+        assert_eq!(Vec::from_iter(admission.held().map(|to| to.1)), [2, 3, 5]);
+    }
+
+    #[test]
+    fn data_that_replicas_fetch_fills_the_window_until_its_commit() {
+        let mut admission = Admission::default();
+        for commit in [1, 1, 2, 2] {
+            admission.on_fetched_write(NOW, ReplyTo(7, commit), WRITE_BYTES_MAX as u64);
+        }
+        assert!(admission.offer(NOW, push(1, 0), false).is_none() && admission.next_turn(NOW).is_none());
+        admission.on_answered(NOW, ReplyTo(7, 1), true);
+        assert!(admission.next_turn(NOW).is_some());
     }
 }

@@ -74,6 +74,14 @@ impl Context {
         })
     }
 
+    /// The replicas whose fetches wait for the disk, with their chunks.
+    pub fn fetching_stores(&self) -> impl Iterator<Item = (ChunkHandle, StoreId)> {
+        self.reads.values().filter_map(|(handle, reader)| match reader {
+            ReadFor::Fetch { to, .. } => Some((*handle, *to)),
+            _ => None,
+        })
+    }
+
     /// Loads the checksum pages for a direct read. `Task::PagesLoaded` follows.
     pub fn load_pages(&mut self, pages: Vec<PageKey>, request: ClientRequest) {
         let job = self.store.load_pages(pages, &mut self.out);

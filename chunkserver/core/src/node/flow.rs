@@ -152,11 +152,12 @@ impl Node {
         let now = self.cx.now;
         let silent = self.cx.staged.abort_silent_chains(now);
         self.cx.break_chains(silent);
-        for request in self.cx.admission.take_overdue(now) {
-            self.cx.out.push(Output::ReadOn(request.reply_to.0));
-            self.cx.refuse(&request, Code::Busy);
-        }
+        self.review_held_writes();
 
+        // Whoever fetches from this store is not silent while its data waits for the disk here.
+        for (handle, member) in Vec::from_iter(self.cx.fetching_stores()) {
+            self.with_primary(handle, |primary, _, _| primary.on_fetch_at_disk(member, now));
+        }
         for handle in self.cx.lists.busy.clone() {
             self.with_primary(handle, |primary, chunk, _| primary.review_followers(chunk, now));
         }
@@ -176,6 +177,24 @@ impl Node {
         if may_send_notices {
             let due = notices.take_due(now);
             self.send_notices(due);
+        }
+    }
+
+    fn review_held_writes(&mut self) {
+        let Node { chunks, cx, .. } = self;
+        let has_answer = |write: &ClientRequest| match write.msg {
+            ClientChunk::Write { request, handle, .. } => {
+                chunks.get(handle).is_some_and(|chunk| chunk.has_answer(request))
+            }
+            _ => false,
+        };
+        for request in cx.admission.take_answered(has_answer) {
+            self.cx.out.push(Output::ReadOn(request.reply_to.0));
+            self.on_client_request(request);
+        }
+        for request in self.cx.admission.take_excess() {
+            self.cx.out.push(Output::ReadOn(request.reply_to.0));
+            self.cx.refuse(&request, Code::Busy);
         }
     }
 

@@ -123,6 +123,10 @@ impl ReplicaMut<'_> {
         }
         let Some(record) = chunk.state.tail_record(serial) else { return };
         let Some(len) = piece_len(record.op.len, index) else { return };
+        if let Some(commit) = self.primary.as_ref().and_then(|primary| primary.writer_of(record.op.request)) {
+            cx.admission.on_fetched_write(cx.now, commit, record.op.len.into());
+        }
+
         let from = index as u32 * PIECE_BYTES_MAX as u32;
         let mut of_record = Extents::default();
         of_record.put(0, &record.place, (record.op.origin, serial));

@@ -5,6 +5,8 @@
 //! - `start s1 s2 s3 "x"`: a chunk on these stores that contains "x" and is at rest. Only the result is
 //!   printed.
 //! - `fill 20`: 20 appends of 60,000 bytes to `c2` fill the logs of its stores. Only the result is printed.
+//! - `flow control s1`: from now on, s1 holds the writes for which its window has no room.
+//! - `crowd 5`: 5 appends of 60,000 bytes to `c2` arrive at once. Only the result is printed.
 //! - `deliver`: delivers all messages, and what follows from them. `deliver s1 s2`: only those on their way
 //!   from s1 to s2.
 //! - `lose s1 s2`: loses the messages on their way from s1 to s2.
@@ -108,6 +110,8 @@ impl Script {
         }
         match *command.split(' ').collect::<Vec<_>>() {
             ["fill", count] => self.fill(number(count)),
+            ["crowd", count] => self.crowd(number(count)),
+            ["flow", "control", id] => group.step(store(id), Input::BeginFlowControl),
             ["deliver"] => group.deliver_all(&self.held),
             ["deliver", "masters"] => group.deliver_late_answers(),
             ["deliver", from, to] => group.deliver(store(from), store(to), false),
@@ -142,12 +146,20 @@ impl Script {
         self.group.forget_output();
     }
 
+    fn append_filler(&mut self, seq: u64) {
+        self.client(&format!("Y{seq}"), &format!("append \"{}\" of c2", "x".repeat(60_000)));
+    }
+
     fn fill(&mut self, count: u64) {
-        let append = format!("append \"{}\" of c2", "x".repeat(60_000));
         for seq in 1..=count {
-            self.client(&format!("Y{seq}"), &append);
+            self.append_filler(seq);
             self.group.deliver_all(&self.held);
         }
+        self.group.forget_output();
+    }
+
+    fn crowd(&mut self, count: u64) {
+        (1..=count).for_each(|seq| self.append_filler(seq));
         self.group.forget_output();
     }
 

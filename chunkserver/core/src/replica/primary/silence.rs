@@ -9,7 +9,7 @@ use crate::replica::{Chunk, ChunkMut, Primary, ReplicaMut};
 use crate::server::backlog::SAMPLE_INTERVAL;
 use common::flow::progress::Wait;
 use common::limits::{APPLY_TIMEOUT_MS, BUSY_TIMEOUT_MS};
-use common::{Code, Epoch, Serial, Span, StoreId, Time};
+use common::{Code, Epoch, RequestId, Serial, Span, StoreId, Time};
 
 /// Requests to the masters and messages of a takeover are repeated after this time, in milliseconds.
 const RETRY_MS: u64 = 100;
@@ -63,10 +63,11 @@ impl Primary {
     /// A replica is not silent while the record, or the data that it has asked for, is on its way to it.
     pub fn on_backlog(&mut self, member: StoreId, is_bulk: bool, oldest: Time, now: Time) {
         let Some(follower) = self.followers.get_mut(member) else { return };
-        // A record can have followed the last review at any time until the next one.
+        // A record or a fragment can have followed the last review at any time until the next one.
         let record_sent_by = self.progress_at.max(follower.kept_up.0 + SAMPLE_INTERVAL);
-        let sent_by = if is_bulk { follower.fetched_at } else { record_sent_by };
-        if sent_by > Time(0) && sent_by >= oldest {
+        let data_sent_by = (follower.fetched_at > Time(0)).then(|| follower.fetched_at + SAMPLE_INTERVAL);
+        let sent_by = if is_bulk { data_sent_by } else { Some(record_sent_by) };
+        if sent_by >= Some(oldest) {
             follower.heard_at = now;
             follower.queued_at = now;
         }
@@ -171,6 +172,20 @@ impl Primary {
             follower.fetched_fragment = (serial, index);
             follower.heard_at = now;
         }
+    }
+
+    /// The fragment that a replica has asked for still waits for this store's disk.
+    pub fn on_fetch_at_disk(&mut self, member: StoreId, now: Time) {
+        if let Some(follower) = self.followers.get_mut(member) {
+            follower.fetched_at = now;
+            follower.heard_at = now;
+            follower.queued_at = now;
+        }
+    }
+
+    /// The last request that waits for the commit of a write.
+    pub fn writer_of(&self, request: RequestId) -> Option<ReplyTo> {
+        Some(self.write_waiters.get(&request)?.last()?.reply_to())
     }
 
     /// Reports a replica to the masters. After a refusal of the masters, waits until `retry_after_refusal` is

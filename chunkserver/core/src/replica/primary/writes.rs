@@ -16,6 +16,13 @@ use std::collections::BTreeMap;
 /// the secondaries.
 const IDLE_COMMIT_MS: u64 = 20;
 
+impl Chunk {
+    /// Whether this write is committed, or its client has given it up.
+    pub fn has_answer(&self, request: RequestId) -> bool {
+        cached_reply(&self.state, request, self.config().members.len()).is_some()
+    }
+}
+
 impl Primary {
     /// Gives a write its sequence number and sends it to all replicas. Answers it at once if it was committed
     /// before, and refuses or parks it if it cannot be admitted now.
