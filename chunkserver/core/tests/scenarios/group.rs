@@ -312,6 +312,11 @@ impl Group {
         }
     }
 
+    pub fn repeat(&mut self, from: StoreId, to: StoreId, count: u64) {
+        let last = self.network.iter().rfind(|m| (m.0, m.1) == (from, to)).expect("a message is on its way");
+        self.network.extend(vec![last.clone(); count as usize]);
+    }
+
     // --- time ------------------------------------------------------------------------------
 
     /// Time passes. Timers fire, and the masters renew leases.

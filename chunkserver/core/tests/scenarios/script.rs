@@ -10,6 +10,7 @@
 //! - `deliver`: delivers all messages, and what follows from them. `deliver s1 s2`: only those on their way
 //!   from s1 to s2.
 //! - `lose s1 s2`: loses the messages on their way from s1 to s2.
+//! - `repeat s1 s2 3`: the last message on its way from s1 to s2 is sent 3 more times.
 //! - `hold s1 s2`, `release s1 s2`: meanwhile `deliver` leaves out the messages between them.
 //! - `hold disk s2`, `release disk s2`: meanwhile the disk of s2 completes nothing.
 //! - `wait 20`: 20 ms pass.
@@ -34,6 +35,7 @@
 //!
 //! Clients. `A1` is request 1 of client A:
 //! - `A1: append "x"`, `A1: write "x" at 5`. With `unreported` at its end, the client is of an earlier build.
+//!   With `lowest 2`, it no longer waits for its requests before the second.
 //! - `A1: push 100000 via s2 s1`: sends 100,000 bytes to the stores in this order. `A1: append 100000`
 //!   then appends them.
 //! - `A1: read`, `A1: seal`, `A1: settle`, `A1: truncate`, `A1: clone c2`
@@ -116,6 +118,7 @@ impl Script {
             ["deliver", "masters"] => group.deliver_late_answers(),
             ["deliver", from, to] => group.deliver(store(from), store(to), false),
             ["lose", from, to] => group.deliver(store(from), store(to), true),
+            ["repeat", from, to, count] => group.repeat(store(from), store(to), number(count)),
             ["hold", "disk", id] => group.hold_disk(store(id), true),
             ["release", "disk", id] => group.hold_disk(store(id), false),
             ["hold", a, b] => self.held.extend([(store(a), store(b)), (store(b), store(a))]),
@@ -259,7 +262,8 @@ impl Script {
                 let first = self.first.get(&handle).filter(|_| config.epoch != epoch).cloned();
                 let known = first.filter(|_| epoch == Epoch::first(0)).unwrap_or(config);
                 let create = (!words.contains(&"unreported")).then_some(known);
-                ClientChunk::Write { request, lowest: 1, handle, offset, len, inline, create }
+                let lowest = after(&words, "lowest").map_or(1, number);
+                ClientChunk::Write { request, lowest, handle, offset, len, inline, create }
             }
             (_, Some("push")) => {
                 let len = number(words[1]) as usize;

@@ -3,6 +3,9 @@
 use common::limits::APPLY_TIMEOUT_MS;
 use common::{Serial, Span, StoreId, Time};
 
+/// A broken connection or a moment without space makes a healthy replica fetch a fragment again.
+const REPEATED_FETCHES_MAX: u8 = 2;
+
 /// One replica, as the primary sees it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Follower {
@@ -12,6 +15,8 @@ pub(super) struct Follower {
     /// The furthest fragment that the replica has fetched from this store, and when it last asked for one.
     pub fetched_fragment: (Serial, u16),
     pub fetched_at: Time,
+    /// How often it has since asked for that fragment again, or for an earlier one.
+    pub repeated_fetches: u8,
     /// The last sign of progress that was no acknowledgement.
     pub heard_at: Time,
     /// When a backlog to or from the replica last explained its silence.
@@ -27,6 +32,11 @@ pub(super) struct Follower {
 }
 
 impl Follower {
+    /// Whether its fetches get further. A replica that cannot store the data asks for it again and again.
+    pub fn is_fetch_moving(&self) -> bool {
+        self.repeated_fetches <= REPEATED_FETCHES_MAX
+    }
+
     /// Whether messages to or from the replica are on their way, so that more would only lengthen their queue.
     pub fn is_behind_backlog(&self, now: Time) -> bool {
         self.queued_at > Time(0) && now.since(self.queued_at) < Span::from_ms(APPLY_TIMEOUT_MS)

@@ -167,25 +167,32 @@ impl Primary {
     /// arrived. A repeated request does not count.
     pub fn on_fetch(&mut self, from: StoreId, serial: Serial, index: u16, now: Time) {
         let Some(follower) = self.followers.get_mut(from) else { return };
-        follower.fetched_at = now;
-        if index > 0 && follower.fetched_fragment < (serial, index) {
+        if follower.fetched_fragment < (serial, index) {
             follower.fetched_fragment = (serial, index);
-            follower.heard_at = now;
+            follower.repeated_fetches = 0;
+            if index > 0 {
+                follower.heard_at = now;
+            }
+        } else {
+            follower.repeated_fetches = follower.repeated_fetches.saturating_add(1);
+        }
+        if follower.is_fetch_moving() {
+            follower.fetched_at = now;
         }
     }
 
     /// The fragment that a replica has asked for still waits for this store's disk.
     pub fn on_fetch_at_disk(&mut self, member: StoreId, now: Time) {
-        if let Some(follower) = self.followers.get_mut(member) {
+        if let Some(follower) = self.followers.get_mut(member).filter(|follower| follower.is_fetch_moving()) {
             follower.fetched_at = now;
             follower.heard_at = now;
             follower.queued_at = now;
         }
     }
 
-    /// The last request that waits for the commit of a write.
+    /// The first request that waits for the commit of a write.
     pub fn writer_of(&self, request: RequestId) -> Option<ReplyTo> {
-        Some(self.write_waiters.get(&request)?.last()?.reply_to())
+        Some(self.write_waiters.get(&request)?.first()?.reply_to())
     }
 
     /// Reports a replica to the masters. After a refusal of the masters, waits until `retry_after_refusal` is

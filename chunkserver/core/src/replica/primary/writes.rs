@@ -46,6 +46,11 @@ impl Primary {
             // answer when it is committed.
             return self.write_waiters.entry(id).or_default().push(writer);
         }
+        // The client has given this write up, and a later one has overtaken it. Once that is committed, the
+        // cached replies say so.
+        if chunk.state.tail.iter().any(|r| r.op.request.client == id.client && r.op.lowest > id.seq) {
+            return cx.refuse(&request, Code::OutsideWindow);
+        }
 
         // Check the fence only after deduplication, so that this refusal proves that the write has had no
         // effect.
