@@ -457,7 +457,8 @@ impl IncomingCopies {
 
     /// The record of the copy is durable. Now the primary may ask the masters to add this replica.
     pub fn on_installed(&mut self, copy: CopyId, chunks: &Chunks, cx: &mut Context) {
-        if let Some(incoming) = self.get_mut(copy) {
+        // The copy may have ended and started again in the meantime, with the same id.
+        if let Some(incoming) = self.get_mut(copy).filter(|incoming| incoming.installed) {
             incoming.durable = true;
             incoming.send_request(chunks, cx);
         }
