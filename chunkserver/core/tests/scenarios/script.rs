@@ -13,7 +13,7 @@
 //! - `repeat s1 s2 3`: the last message on its way from s1 to s2 is sent 3 more times.
 //! - `hold s1 s2`, `release s1 s2`: meanwhile `deliver` leaves out the messages between them.
 //! - `hold disk s2`, `release disk s2`: meanwhile the disk of s2 completes nothing.
-//! - `wait 20`: 20 ms pass.
+//! - `wait 20`: 20 ms pass. After `wait quietly 20`, only the result is printed.
 //! - `kill s3`: the process of s3 ends. `restart s3`: and the next one starts.
 //! - `checkpoint s3`: writes committed data from the log to its place on disk. `corrupt s3`: changes it
 //!   there.
@@ -126,6 +126,10 @@ impl Script {
                 self.held.retain(|link| *link != (store(a), store(b)) && *link != (store(b), store(a)))
             }
             ["wait", ms] => group.wait(Span::from_ms(number(ms))),
+            ["wait", "quietly", ms] => {
+                group.wait(Span::from_ms(number(ms)));
+                group.forget_output();
+            }
             ["kill", id] => group.kill(store(id)),
             ["restart", id] => group.restart(store(id)),
             ["checkpoint", id] => group.step(store(id), Input::Checkpoint { defragments: false }),
