@@ -77,7 +77,14 @@ impl ChunkIo {
             let turn =
                 self.wait_for_turn(push.chain[0], Traffic::Pushes, push.config.handle, push.data.len());
             let turn = turn.await.map_err(|error| push.is_unanswered(error))?;
-            // Other writes may have found the chain broken meanwhile.
+            // Meanwhile, other writes may have learned of a new epoch, or found the chain broken.
+            let newer = self.configs.newest().for_read(&push.config, 0, 0);
+            if newer.is_some_and(|newer| self.suspect_removed(&push.chain, &newer)) {
+                return Err(FailedAttempt::new(
+                    "a store of the chain was removed",
+                    RetryAction::RefreshConfig,
+                ));
+            }
             if push.chain.len() == 1 || !self.has_suspect(&push.chain) {
                 break turn;
             }
@@ -123,6 +130,14 @@ impl ChunkIo {
         }
         turn.on_delivered();
         Ok(())
+    }
+
+    /// Suspects the stores of a chain that are no replicas any more, and returns whether there are any. One that
+    /// was removed as slow still makes progress, so nothing else would keep waiting pushes away from it.
+    pub(super) fn suspect_removed(&self, chain: &[StoreId], config: &ChunkConfig) -> bool {
+        let removed = Vec::from_iter(chain.iter().copied().filter(|store| !config.members.contains(store)));
+        self.suspect_chain(&removed, config.primary);
+        !removed.is_empty()
     }
 
     /// Any store of a broken chain may be the cause, so all but the primary are suspected.

@@ -316,6 +316,7 @@ impl ChunkIo {
                     }
                     if config.epoch != old_epoch {
                         // Replicas that were removed must not be in the chain any more.
+                        self.suspect_removed(&chain, config);
                         chain = vec![config.primary];
                         continue;
                     }
