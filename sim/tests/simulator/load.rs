@@ -19,14 +19,8 @@ const SLOW_LINKS: Plan = Plan {
     reads_together: true,
     fault: None,
 };
-const SLOW_DISKS: Plan = Plan {
-    link_mbit_per_s: 10_000,
-    disk_mb_per_s: 30,
-    clients: 128,
-    streams: 128,
-    stream_mib: 3,
-    ..SLOW_LINKS
-};
+const SLOW_DISKS: Plan =
+    Plan { link_mbit_per_s: 10_000, disk_mb_per_s: 30, clients: 400, streams: 400, ..SLOW_LINKS };
 
 fn assert_all_pass(plans: impl IntoIterator<Item = Plan>) {
     let mut failures = vec![];
