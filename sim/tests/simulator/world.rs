@@ -130,11 +130,11 @@ worlds! {
     the_masters_of_coded_chunks_are_recovered: "coded-recovery", 30;
     stores_that_were_set_back_find_what_they_lack: "inventories", 20;
     complete_stores_miss_nothing_in_their_inventories: "coded-inventories", 10;
-    disks_seek_and_stores_guess_their_kind: "hard-disks", 200;
+    disks_seek_and_stores_guess_their_kind: "hard-disks", 400;
     disks_seek_while_stores_lose_power: "hard-disks-power", 30;
     chunks_are_coded_on_disks_that_seek: "hard-disks-coded", 30;
     no_reader_sees_zeros_of_an_unfinished_put: "puts", 20;
-    replicas_move_between_the_disks_of_a_server: "disks", 60;
+    replicas_move_between_the_disks_of_a_server: "disks", 120;
     clients_miss_stores_and_report_at_random: "client-links", 40;
 }
 
