@@ -4,15 +4,17 @@
 //!
 //! Only clients are held. What another store sends is always taken, since chains form cycles.
 
+mod held;
+
 use crate::context::{ClientRequest, ReplyTo, piece_len};
 use crate::io::ConnId;
-use common::flow::fair::FairQueue;
 use common::flow::window::Window;
 use common::limits::{
-    BLOCK_BYTES, CHUNK_CLIENT_WINDOW, INLINE_BYTES_MAX, PIECE_BYTES_MAX, STAGED_BYTES_MAX, WRITE_BYTES_MAX,
+    CHUNK_CLIENT_WINDOW, INLINE_BYTES_MAX, PIECE_BYTES_MAX, STAGED_BYTES_MAX, WRITE_BYTES_MAX,
 };
 use common::wire::client_chunk::ClientChunk;
 use common::{Mutant, Span, Time};
+use held::{Held, weight};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,17 +40,13 @@ struct Gate {
     window: Window,
     /// The requests in the window, with their weights.
     admitted: BTreeMap<ReplyTo, u64>,
-    held: FairQueue<ConnId, ClientRequest>,
-}
-
-fn weight(request: &ClientRequest) -> u64 {
-    request.data.len().max(BLOCK_BYTES) as u64
+    held: Held,
 }
 
 impl Gate {
     fn new(floor_bytes: usize, horizon: Span) -> Gate {
         let window = Window::new(floor_bytes as u64, horizon);
-        Gate { window, admitted: BTreeMap::new(), held: FairQueue::default() }
+        Gate { window, admitted: BTreeMap::new(), held: Held::default() }
     }
 
     fn admit(&mut self, now: Time, request: &ClientRequest) {
@@ -101,7 +99,7 @@ impl Admission {
             _ => return Some(request),
         };
         if !may_pass {
-            gate.held.push(conn, weight(&request), request);
+            gate.held.push(request);
             return None;
         }
         self.admit(now, &request);
@@ -123,13 +121,21 @@ impl Admission {
         }
     }
 
-    /// The held request whose turn it is, if there is room for it.
-    pub fn next_turn(&mut self, now: Time) -> Option<ClientRequest> {
-        let small = if self.inline.window.has_room() { self.inline.held.pop() } else { None };
-        let (_, request) =
-            small.or_else(|| if self.has_room_for_push() { self.pushes.held.pop() } else { None })?;
-        self.admit(now, &request);
-        Some(request)
+    /// The held request whose turn it is, if there is room for it. Those that it must not pass come first.
+    pub fn next_turn(&mut self, now: Time) -> Vec<ClientRequest> {
+        let mut requests = if self.inline.window.has_room() { self.inline.held.pop() } else { vec![] };
+        if requests.is_empty() && self.has_room_for_push() {
+            requests = self.pushes.held.pop();
+        }
+        requests.iter().for_each(|request| self.admit(now, request));
+        requests
+    }
+
+    /// Admits the held writes that a request must not pass, although `offer` has returned it.
+    pub fn admit_before(&mut self, now: Time, request: &ClientRequest) -> Vec<ClientRequest> {
+        let earlier = self.inline.held.take_before(request);
+        earlier.iter().for_each(|request| self.admit(now, request));
+        earlier
     }
 
     /// A replica fetches the data of this commit, since its push has reached only a part of the chain. So the
@@ -164,13 +170,7 @@ impl Admission {
     /// Removes the small writes whose chunk has an answer already. If such a repetition waited until the chunk
     /// has forgotten that, it would take effect twice.
     pub fn take_answered(&mut self, has_answer: impl Fn(&ClientRequest) -> bool) -> Vec<ClientRequest> {
-        let held = &mut self.inline.held;
-        let repetitions = held.iter().filter(|request| has_answer(request));
-        let conns: BTreeSet<ConnId> = repetitions.map(|request| request.reply_to.0).collect();
-        let (answered, new): (Vec<_>, _) =
-            conns.into_iter().flat_map(|conn| held.take(conn)).partition(has_answer);
-        new.into_iter().for_each(|request| held.push(request.reply_to.0, weight(&request), request));
-        answered
+        self.inline.held.take_if(has_answer)
     }
 
     /// Removes the small writes of each connection that holds too many. If the store has no memory for all,
@@ -186,9 +186,9 @@ impl Admission {
         conns.into_iter().flat_map(|conn| held.take(conn)).collect()
     }
 
-    /// Removes a held request, whether or not there is room for it.
-    pub fn take_any(&mut self) -> Option<ClientRequest> {
-        self.inline.held.pop().or_else(|| self.pushes.held.pop()).map(|(_, request)| request)
+    /// Removes the next held requests, whether or not there is room for them.
+    pub fn take_any(&mut self) -> Vec<ClientRequest> {
+        if self.inline.held.is_empty() { self.pushes.held.pop() } else { self.inline.held.pop() }
     }
 
     pub fn on_conn_closed(&mut self, conn: ConnId) {
@@ -256,10 +256,11 @@ mod tests {
     fn held_connections_take_turns_and_small_writes_pass_them() {
         let mut admission = full();
         assert!(admission.offer(NOW, push(2, 0), false).is_none() && admission.is_backed_up(2));
-        assert!(admission.offer(NOW, small(0), false).is_some() && admission.next_turn(NOW).is_none());
+        assert!(admission.offer(NOW, small(0), false).is_some() && admission.next_turn(NOW).is_empty());
 
         admission.on_answered(NOW, ReplyTo(1, 0), false);
-        let turns: Vec<_> = std::iter::from_fn(|| admission.next_turn(NOW)).map(|r| r.reply_to).collect();
+        let turns: Vec<_> =
+            std::iter::from_fn(|| admission.next_turn(NOW).pop()).map(|r| r.reply_to).collect();
         assert_eq!(turns, [ReplyTo(1, 8), ReplyTo(2, 0)]);
         assert!(!admission.is_backed_up(2));
     }
@@ -268,7 +269,7 @@ mod tests {
     fn writes_that_are_stuck_leave_the_window() {
         let mut admission = full();
         admission.keep_moving(NOW, &(0..5).map(|n| ReplyTo(1, n)).collect());
-        assert_eq!(std::iter::from_fn(|| admission.next_turn(NOW)).count(), 3);
+        assert_eq!(std::iter::from_fn(|| admission.next_turn(NOW).pop()).count(), 3);
     }
 
     #[test]
@@ -281,9 +282,9 @@ mod tests {
         }
         assert_eq!(admission.held().count(), 100 - UNFINISHED_MAX);
         admission.on_conn_closed(0);
-        assert!(admission.next_turn(NOW).is_some() && admission.next_turn(NOW).is_none());
+        assert!(!admission.next_turn(NOW).is_empty() && admission.next_turn(NOW).is_empty());
         admission.set_staged_writes(UNFINISHED_MAX);
-        assert!(admission.next_turn(NOW).is_some(), "silent connections alone hold nobody up");
+        assert!(!admission.next_turn(NOW).is_empty(), "silent connections alone hold nobody up");
     }
 
     #[test]
@@ -330,8 +331,8 @@ mod tests {
         for commit in [1, 1, 2, 2] {
             admission.on_fetched_write(NOW, ReplyTo(7, commit), WRITE_BYTES_MAX as u64);
         }
-        assert!(admission.offer(NOW, push(1, 0), false).is_none() && admission.next_turn(NOW).is_none());
+        assert!(admission.offer(NOW, push(1, 0), false).is_none() && admission.next_turn(NOW).is_empty());
         admission.on_answered(NOW, ReplyTo(7, 1), true);
-        assert!(admission.next_turn(NOW).is_some());
+        assert!(!admission.next_turn(NOW).is_empty());
     }
 }

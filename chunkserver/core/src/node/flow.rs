@@ -86,6 +86,8 @@ impl Node {
             _ => false,
         };
         if let Some(request) = cx.admission.offer(cx.now, request, is_begun) {
+            let earlier = cx.admission.admit_before(cx.now, &request);
+            self.on_admitted(earlier);
             self.on_client_request(request);
         }
     }
@@ -111,8 +113,16 @@ impl Node {
             cx.admission.set_staged_writes(cx.staged.write_count());
             let is_serving = cx.current_lease().is_some();
             let next = if is_serving { cx.admission.next_turn(cx.now) } else { cx.admission.take_any() };
-            let Some(request) = next else { return };
-            cx.out.push(Output::ReadOn(request.reply_to.0));
+            if next.is_empty() {
+                return;
+            }
+            self.on_admitted(next);
+        }
+    }
+
+    fn on_admitted(&mut self, requests: Vec<ClientRequest>) {
+        for request in requests {
+            self.cx.out.push(Output::ReadOn(request.reply_to.0));
             self.on_client_request(request);
             self.run_tasks();
         }
