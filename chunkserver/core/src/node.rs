@@ -371,9 +371,9 @@ impl Node {
         match ticket {
             OnDurable::None => {}
             OnDurable::Free(blocks) => self.cx.store.free(blocks),
-            OnDurable::Installed(copy, blocks) => {
+            OnDurable::Installed(copy, nonce, blocks) => {
                 self.cx.store.free(blocks);
-                self.incoming.on_installed(copy, &self.chunks, &mut self.cx);
+                self.incoming.on_installed(copy, nonce, &self.chunks, &mut self.cx);
             }
             OnDurable::Built(handle, epoch, blocks) => {
                 self.cx.store.free(blocks);

@@ -78,6 +78,8 @@ struct IncomingCopy {
     /// Whether the copy's record has been added to the log, and whether it is durable.
     installed: bool,
     durable: bool,
+    /// Tells that record from those of earlier copies with the same id. It is 0 before.
+    record_nonce: u64,
 }
 
 impl IncomingCopy {
@@ -189,11 +191,12 @@ impl IncomingCopy {
         }
 
         self.installed = true;
+        self.record_nonce = cx.store.next_nonce();
         cx.lists.corrupt.remove(&handle);
         let mut held: Vec<Blocks> = self.runs.iter().map(Run::to_blocks).collect();
         held.extend(chunks.get(handle).iter().flat_map(|old| old.state.blocks()));
         let free = cx.store.alloc.exchange_references(held, self.state.blocks());
-        cx.store.record(&record, OnDurable::Installed(self.id, free));
+        cx.store.record(&record, OnDurable::Installed(self.id, self.record_nonce, free));
         chunks.replace(Chunk::new(self.state.clone()), cx).chunk.expire_clients_if_many(cx);
         true
     }
@@ -304,6 +307,7 @@ impl IncomingCopies {
             is_last_round: false,
             reply_cache: None,
             installed: false,
+            record_nonce: 0,
             durable: false,
         };
         self.0.entry(handle).or_insert(incoming).send_request(chunks, cx);
@@ -456,9 +460,9 @@ impl IncomingCopies {
     }
 
     /// The record of the copy is durable. Now the primary may ask the masters to add this replica.
-    pub fn on_installed(&mut self, copy: CopyId, chunks: &Chunks, cx: &mut Context) {
+    pub fn on_installed(&mut self, copy: CopyId, nonce: u64, chunks: &Chunks, cx: &mut Context) {
         // The copy may have ended and started again in the meantime, with the same id.
-        if let Some(incoming) = self.get_mut(copy).filter(|incoming| incoming.installed) {
+        if let Some(incoming) = self.get_mut(copy).filter(|incoming| incoming.record_nonce == nonce) {
             incoming.durable = true;
             incoming.send_request(chunks, cx);
         }

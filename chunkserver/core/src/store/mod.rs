@@ -128,8 +128,8 @@ pub enum OnDurable {
         epoch: Epoch,
         to: ChunkHandle,
     },
-    /// A copy from another replica is complete, and these blocks of the old copy can be freed.
-    Installed(CopyId, Vec<Blocks>),
+    /// The copy with this id and nonce is complete, and these blocks of the old copy can be freed.
+    Installed(CopyId, u64, Vec<Blocks>),
     /// The strip or replica that the job of this epoch has built is complete, and these blocks of an earlier
     /// one can be freed.
     Built(ChunkHandle, Epoch, Vec<Blocks>),
@@ -333,7 +333,7 @@ impl Store {
     /// The chunks whose `Install` record waits for a batch. A checkpoint would lie before that record.
     pub(crate) fn pending_installs(&self) -> impl Iterator<Item = ChunkHandle> {
         self.log.queued_tickets().filter_map(|ticket| match ticket {
-            OnDurable::Installed(CopyId { handle, .. }, _) | OnDurable::Built(handle, ..) => Some(*handle),
+            OnDurable::Installed(CopyId { handle, .. }, ..) | OnDurable::Built(handle, ..) => Some(*handle),
             _ => None,
         })
     }

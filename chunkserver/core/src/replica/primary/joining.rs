@@ -145,8 +145,9 @@ impl Primary {
         }
 
         match &self.pauses.joining {
-            Some(joining) if joining.copy == copy => {}
+            // Also for the same copy: if it has begun again, it must not replace what the masters are adding.
             Some(joining) if joining.is_requested => return false,
+            Some(joining) if joining.copy == copy => {}
             _ => {
                 let until = cx.now + Span::from_ms(WRITE_PAUSE_MS);
                 self.pauses.joining = Some(PendingJoin {
