@@ -8,7 +8,7 @@
 //! The stores and the masters' decisions are the real code. Their I/O layers and the clients are tasks that
 //! follow the real ones, and leave windows, turns and the judging of progress to the same cores.
 //!
-//! Fault model: at most one store fails, for good. Processors and the masters' log take no time.
+//! Fault model: at most one store fails or becomes slow, for good. Processors and the masters' log take no time.
 
 mod client;
 mod connection;

@@ -96,6 +96,8 @@ pub(crate) struct Context {
 pub(crate) struct PeerHealth {
     /// Stores that cannot be reached. Primaries report them to the masters without waiting for a timeout.
     pub unreachable: BTreeSet<StoreId>,
+    /// Stores that are much slower than the others. No pushed data is sent along a chain with one of them.
+    pub slow: BTreeSet<StoreId>,
     /// Stores that are declared lost.
     pub lost: BTreeSet<StoreId>,
     /// When each store last made progress with any chunk of which this store is the primary: it acknowledged

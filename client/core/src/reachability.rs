@@ -22,6 +22,8 @@ const RESULT_TTL: Span = Span::from_ms(1500);
 const PROBE_PAUSE: Span = Span::from_ms(100);
 /// How long writes bypass a store after a forwarding chain with that store has timed out.
 const BROKEN_CHAIN_TTL: Span = Span::from_ms(3000);
+/// How long writes bypass a store that the masters have removed and suspect. No suspicion is shorter.
+const LEFT_BEHIND_TTL: Span = Span::from_ms(10_000);
 
 /// What recent probes say about a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +50,7 @@ pub struct Reachability {
     doubted_at: Time,
     marked_until: Time,
     chain_broken_until: Time,
+    left_behind_until: Time,
 }
 
 impl Reachability {
@@ -68,7 +71,19 @@ impl Reachability {
 
     /// Whether data should not be sent along a chain with this store.
     pub fn breaks_chains(&self, now: Time) -> bool {
-        self.is_marked(now) || now < self.chain_broken_until
+        self.is_marked(now) || now < self.chain_broken_until || self.is_left_behind(now)
+    }
+
+    /// Whether a push should ask the masters for another primary before it waits for this store. A slow one
+    /// still makes progress, so no time limit would lead to that.
+    pub fn is_left_behind(&self, now: Time) -> bool {
+        now < self.left_behind_until
+    }
+
+    /// The masters have removed the store from a chunk, and suspect it. Returns whether that is news. If so,
+    /// the pushes that wait for its window must ask the masters, too.
+    pub fn on_left_behind(&mut self, now: Time) -> bool {
+        std::mem::replace(&mut self.left_behind_until, now + LEFT_BEHIND_TTL) <= now
     }
 
     pub fn on_broken_chain(&mut self, now: Time) {

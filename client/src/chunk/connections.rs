@@ -54,6 +54,7 @@ struct KnownStore {
     rack: String,
     /// The chunkserver whose certificate is expected at the address.
     server: ServerId,
+    is_suspected_by_masters: bool,
 }
 
 /// The reconnect state of an unresponsive store. Requests to the store fail fast, so that callers use other
@@ -146,8 +147,12 @@ impl StoreConns {
     }
 
     pub fn set_stores(&self, stores: &[StoreInfo]) {
-        let known =
-            |s: &StoreInfo| KnownStore { addr: s.addr.to_string(), rack: s.rack.clone(), server: s.server };
+        let known = |s: &StoreInfo| KnownStore {
+            addr: s.addr.to_string(),
+            rack: s.rack.clone(),
+            server: s.server,
+            is_suspected_by_masters: s.doubted,
+        };
         let table: HashMap<_, _> = stores.iter().map(|s| (s.store, known(s))).collect();
         self.links().retain(|store, _| table.contains_key(store));
         self.extra.retain_stores(|store| table.contains_key(store));
@@ -178,6 +183,17 @@ impl StoreConns {
     /// Records that a chain with this store is broken.
     pub fn suspect(&self, store: StoreId) {
         self.links().entry(store).or_default().reachability.on_broken_chain(boot_time());
+    }
+
+    /// Records that the masters have removed a store from a chunk. Returns whether it is newly left behind.
+    pub fn on_removed(&self, store: StoreId) -> bool {
+        let is_suspected = |known: &KnownStore| known.is_suspected_by_masters;
+        let is_faulty = self.stores.lock().expect("never poisoned").get(&store).is_some_and(is_suspected);
+        is_faulty && self.links().entry(store).or_default().reachability.on_left_behind(boot_time())
+    }
+
+    pub fn is_left_behind(&self, store: StoreId) -> bool {
+        self.links().get(&store).is_some_and(|link| link.reachability.is_left_behind(boot_time()))
     }
 
     /// Whether a store is unresponsive or unreachable, or was recently part of a broken chain. Also starts a

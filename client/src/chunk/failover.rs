@@ -75,6 +75,7 @@ impl ChunkIo {
         deadline: Instant,
     ) -> Result<bool> {
         let ChunkConfig { handle, primary: before, .. } = *config;
+        let mut removed = config.members.clone();
         let request = if silent {
             MasterRequest::PrimarySilent { handle, epoch: config.epoch }
         } else {
@@ -97,8 +98,13 @@ impl ChunkIo {
         };
         let is_frozen = answer.is_none();
 
-        if config.members.iter().any(|m| self.conns.rack(*m).is_none()) || silent {
+        // If pushes wait for a store that was removed, the table says whether the masters suspect it.
+        removed.retain(|store| !config.members.contains(store) && self.windows.has_pushes(*store));
+        if config.members.iter().any(|m| self.conns.rack(*m).is_none()) || silent || !removed.is_empty() {
             self.refresh_addresses().await?;
+        }
+        for store in removed.into_iter().filter(|store| self.conns.on_removed(*store)) {
+            self.windows.fail_waiting_pushes(store);
         }
         // Other readers get the answer only now that the addresses of its stores are known.
         if let Some(answer) = answer {

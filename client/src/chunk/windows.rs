@@ -58,6 +58,19 @@ impl StoreWindows {
         self.table().get(&(store, Traffic::Reads)).map_or(0, Window::waiting)
     }
 
+    pub fn has_pushes(&self, store: StoreId) -> bool {
+        self.table().get(&(store, Traffic::Pushes)).is_some_and(Window::is_in_use)
+    }
+
+    /// The pushes that wait for a store's window end as if it were silent.
+    pub fn fail_waiting_pushes(&self, store: StoreId) {
+        self.fail_waiting((store, Traffic::Pushes));
+    }
+
+    fn fail_waiting(&self, key: Key) {
+        drop(self.table().get_mut(&key).map(Window::take_waiting));
+    }
+
     /// Whether the bulk connection to a store has large requests.
     pub fn has_streams(&self, store: StoreId) -> bool {
         let table = self.table();
@@ -82,7 +95,7 @@ impl Turn {
     /// After a timeout, the requests that wait behind this one fail, too.
     pub fn on_failed(self, error: &NetError) {
         if matches!(error, NetError::Timeout { .. }) {
-            drop(self.windows.table().get_mut(&self.key).map(Window::take_waiting));
+            self.windows.fail_waiting(self.key);
         }
     }
 }

@@ -179,6 +179,8 @@ impl ChunkIo {
         let mut may_be_done = false;
         // Set if a store refuses the pushed data after an earlier `Write` got no reply.
         let mut refused = None;
+        // A primary that was left behind is reported once. If the masters keep it, the write goes there.
+        let mut may_report_primary = true;
 
         let handle = config.handle;
         let unknown = |last: String| {
@@ -191,6 +193,11 @@ impl ChunkIo {
             let attempt_began = Instant::now();
             let tried = async {
                 if !pushed {
+                    if self.conns.is_left_behind(config.primary) && std::mem::take(&mut may_report_primary) {
+                        let failure =
+                            FailedAttempt::new("the primary is suspected", RetryAction::RefreshConfig);
+                        return Err(FailedAttempt { is_unreachable: true, ..failure });
+                    }
                     self.push(Push {
                         request,
                         config: config.clone(),

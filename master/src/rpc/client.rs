@@ -131,7 +131,9 @@ impl Rpc {
             MasterRequest::Stop { who, wish } => Box::pin(self.stops.stop(connected, who, wish)).await,
             MasterRequest::Cache(request) => self.caches.on_cache_request(limits.as_ref(), request).await,
             MasterRequest::PrimarySilent { handle, epoch } => {
-                Box::pin(self.on_primary_report(connected, handle, epoch, PrimaryFailure::Silent)).await
+                let may_write = self.authorizer.authorize(&caller, Need::Write).await.is_ok();
+                let failure = PrimaryFailure::Silent { may_write };
+                Box::pin(self.on_primary_report(connected, handle, epoch, failure)).await
             }
             MasterRequest::PrimaryUnreachable { handle, epoch, to } => {
                 let may_write = self.authorizer.authorize(&caller, Need::Write).await.is_ok();

@@ -31,7 +31,7 @@ pub enum Setback {
     Silent,
     Unreachable,
     Refused(Code),
-    /// Another replica has answered the read.
+    /// Another replica has answered the read, or the write looks for another primary.
     Cancelled,
 }
 
@@ -109,6 +109,10 @@ impl Client {
 
     pub fn is_suspect(&self, store: StoreId) -> bool {
         self.is_unresponsive(store) || self.path(store).reachability.breaks_chains(self.world.now())
+    }
+
+    pub fn is_left_behind(&self, store: StoreId) -> bool {
+        self.path(store).reachability.is_left_behind(self.world.now())
     }
 
     pub fn suspect(&self, store: StoreId) {
@@ -194,14 +198,19 @@ impl Client {
     /// Frees the place of a request. If a transfer has timed out, those that wait behind it fail, too.
     pub fn end_turn(&self, turn: Turn, setback: Option<&Setback>) {
         let scheduler = &self.world.scheduler;
-        let mut window = self.window(turn.store, turn.traffic);
         if setback == Some(&Setback::Silent) && turn.traffic != Traffic::SmallWrites {
-            window.take_waiting().iter().for_each(|slot| slot.fill(scheduler, Err(Setback::Silent)));
+            self.fail_waiting(turn.store, turn.traffic);
         }
+        let mut window = self.window(turn.store, turn.traffic);
         window.on_ended(scheduler.now(), turn.place, setback.is_none());
         while let Some((place, slot)) = window.next_turn(scheduler.now()) {
             slot.fill(scheduler, Ok(place));
         }
+    }
+
+    fn fail_waiting(&self, store: StoreId, traffic: Traffic) {
+        let waiting = self.window(store, traffic).take_waiting();
+        waiting.iter().for_each(|slot| slot.fill(&self.world.scheduler, Err(Setback::Silent)));
     }
 
     /// Asks the masters for the configuration of a chunk. Returns whether it has a new epoch.
@@ -210,9 +219,17 @@ impl Client {
         if is_primary_silent {
             masters.on_silent_primary(config);
         }
-        let known = config.epoch;
-        *config = masters.config(config.handle);
-        config.epoch != known
+        let known = std::mem::replace(config, masters.config(config.handle));
+        for store in known.members.into_iter().filter(|store| !config.members.contains(store)) {
+            let is_awaited = self.window(store, Traffic::Pushes).is_in_use();
+            if is_awaited
+                && masters.is_suspected(store)
+                && self.path(store).reachability.on_left_behind(self.world.now())
+            {
+                self.fail_waiting(store, Traffic::Pushes);
+            }
+        }
+        config.epoch != known.epoch
     }
 }
 

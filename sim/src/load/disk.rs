@@ -22,6 +22,10 @@ impl Disk {
         Disk { bytes_per_s, busy_until: Time(0), extents: BTreeMap::new() }
     }
 
+    pub fn set_rate(&mut self, bytes_per_s: u64) {
+        self.bytes_per_s = bytes_per_s;
+    }
+
     /// Queues an operation, and returns how long it will take.
     pub fn begin(&mut self, now: Time, op: &DiskOp) -> Span {
         let bytes = match &op.kind {

@@ -9,7 +9,8 @@ use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::MasterReply;
 use common::{ChunkHandle, ClientId, RequestId, SessionId, Span, StoreId, Time};
 use master_core::leader::{
-    Heartbeat, Judgement, Leadership, NextRepair, RenewedLease, Repairs, ReplicaReport,
+    Heartbeat, Judgement, Leadership, NextRepair, PrimaryFailure, PrimaryReport, RenewedLease, Repairs,
+    ReplicaReport, Reporter,
 };
 use master_core::{Answer, Command, Decision, FailureKind, LogCommand, Metadata, Reply};
 use std::rc::Rc;
@@ -51,6 +52,10 @@ impl Masters {
 
     pub fn table_version(&self) -> u64 {
         self.state.storage().table_version()
+    }
+
+    pub fn is_suspected(&self, store: StoreId) -> bool {
+        self.state.storage().store(store).is_some_and(|store| store.suspected)
     }
 
     pub fn config(&self, handle: ChunkHandle) -> ChunkConfig {
@@ -123,8 +128,13 @@ impl Masters {
     }
 
     pub fn on_silent_primary(&mut self, known: &ChunkConfig) {
-        let decision =
-            self.leader.on_silent_primary(self.scheduler.now(), &self.state, known.handle, known.epoch);
+        let report = PrimaryReport {
+            reporter: Reporter { principal: None, host: "clients".into() },
+            handle: known.handle,
+            epoch: known.epoch,
+            failure: PrimaryFailure::Silent { may_write: true },
+        };
+        let decision = self.leader.on_primary_report(self.scheduler.now(), &self.state, &report);
         self.carry_out(known.handle, decision);
     }
 

@@ -77,6 +77,7 @@ struct Port {
 #[derive(Default)]
 struct Link {
     ports: [Port; 2],
+    bytes_per_s: u64,
     is_cut: bool,
 }
 
@@ -100,8 +101,8 @@ struct Links {
 }
 
 impl Links {
-    fn time_for(&self, bytes: u64) -> Span {
-        Span(bytes * 1_000_000_000 / self.bytes_per_s)
+    fn time_for(&self, host: Host, bytes: u64) -> Span {
+        Span(bytes * 1_000_000_000 / self.links[host].bytes_per_s)
     }
 
     fn port(&mut self, host: Host, direction: Direction) -> &mut Port {
@@ -136,7 +137,8 @@ impl Links {
                 return;
             }
             let rivals = self.count_rivals(id, i64::from(bursts == 0));
-            let share = self.bytes_per_s * QUEUE.ms_up() / 1000 / rivals.max(BURSTS_IN_FLIGHT.into());
+            let bytes_per_s = self.links[from].bytes_per_s.min(self.links[to].bytes_per_s);
+            let share = bytes_per_s * QUEUE.ms_up() / 1000 / rivals.max(BURSTS_IN_FLIGHT.into());
             // Bursts of one size would make all flows take their turns at the same moment.
             let mean = share.clamp(PACKET_BYTES, BURST_BYTES_MAX);
             let bytes = self.scheduler.random(mean / 2..mean * 3 / 2).min(ready);
@@ -149,7 +151,7 @@ impl Links {
 
     fn enqueue(&mut self, host: Host, direction: Direction, mut burst: Burst) {
         let ahead = self.port(host, direction).bytes;
-        burst.delay.0 += self.time_for(ahead).min(QUEUE).0;
+        burst.delay.0 += self.time_for(host, ahead).min(QUEUE).0;
         let port = self.port(host, direction);
         port.bursts += 1;
         port.bytes += burst.bytes;
@@ -162,7 +164,7 @@ impl Links {
 
     fn transmit_next(&mut self, host: Host, direction: Direction) {
         if let Some((_, burst)) = self.port(host, direction).waiting.pop() {
-            let end = self.scheduler.now() + self.time_for(burst.bytes);
+            let end = self.scheduler.now() + self.time_for(host, burst.bytes);
             self.schedule(end, Event::Transmitted(host, direction, burst));
         }
     }
@@ -246,9 +248,13 @@ impl Network {
     }
 
     pub fn add_host(&self) -> Host {
-        let links = &mut self.links.borrow_mut().links;
-        links.push(Link::default());
+        let Links { links, bytes_per_s, .. } = &mut *self.links.borrow_mut();
+        links.push(Link { bytes_per_s: *bytes_per_s, ..Link::default() });
         links.len() - 1
+    }
+
+    pub fn set_rate(&self, host: Host, bytes_per_s: u64) {
+        self.links.borrow_mut().links[host].bytes_per_s = bytes_per_s;
     }
 
     /// Stops all flows from and to a host.

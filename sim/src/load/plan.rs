@@ -11,6 +11,7 @@ const VOLUME_MIB_MAX: u64 = 512;
 /// A seed with a fault has no more streams than can make one write each in this time. A write whose primary
 /// fails may be repeated only for `CLIENT_RETRY_MS`, so in longer queues its outcome stays unknown.
 const FAULTY_ROUND_S_MAX: u64 = 60;
+pub(super) const SLOW_DIVISOR: u64 = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -21,10 +22,14 @@ pub enum Fault {
     /// The process stands still, while its kernel takes data until the buffers are full.
     HungProcess,
     HungDisk,
+    /// The link, or the disk, carries 1/`SLOW_DIVISOR` of what other stores can take.
+    SlowLink,
+    SlowDisk,
 }
 
 impl Fault {
-    pub const ALL: [Fault; 4] = [Fault::Killed, Fault::PowerLost, Fault::HungProcess, Fault::HungDisk];
+    pub const STOPS: [Fault; 4] = [Fault::Killed, Fault::PowerLost, Fault::HungProcess, Fault::HungDisk];
+    pub const SLOWDOWNS: [Fault; 2] = [Fault::SlowLink, Fault::SlowDisk];
 }
 
 /// A scenario of `cairn sim`.
@@ -35,7 +40,7 @@ pub struct Scenario {
     pub plan_of_seed: fn(u64) -> Plan,
 }
 
-pub const SCENARIOS: [Scenario; 2] = [
+pub const SCENARIOS: [Scenario; 3] = [
     Scenario {
         name: "load",
         description: "up to 1000 clients fill links of 10 Mbit/s to 25 Gbit/s, or the disks; no faults",
@@ -45,6 +50,11 @@ pub const SCENARIOS: [Scenario; 2] = [
         name: "load-faults",
         description: "like load, but one store is killed, loses power or hangs, or its disk hangs",
         plan_of_seed: Plan::faulty,
+    },
+    Scenario {
+        name: "load-slow-store",
+        description: "like load, but the link or the disk of one store slows down to a twentieth",
+        plan_of_seed: Plan::slowed,
     },
 ];
 
@@ -89,7 +99,11 @@ impl Plan {
     pub fn faulty(seed: u64) -> Plan {
         let plan = Plan::healthy(seed);
         let streams = plan.streams.min(FAULTY_ROUND_S_MAX * plan.write_bytes_per_s() / MIB);
-        Plan { streams, fault: Some(Fault::ALL[seed as usize % Fault::ALL.len()]), ..plan }
+        Plan { streams, fault: Some(Fault::STOPS[seed as usize % Fault::STOPS.len()]), ..plan }
+    }
+
+    pub fn slowed(seed: u64) -> Plan {
+        Plan { fault: Some(Fault::SLOWDOWNS[seed as usize % Fault::SLOWDOWNS.len()]), ..Plan::faulty(seed) }
     }
 
     pub(super) fn link_bytes_per_s(&self) -> u64 {
@@ -100,10 +114,13 @@ impl Plan {
         self.disk_mb_per_s * 1_000_000
     }
 
+    pub(super) fn store_bytes_per_s(&self) -> u64 {
+        self.link_bytes_per_s().min(self.disk_bytes_per_s())
+    }
+
     /// What the links and disks allow the streams together.
     fn write_bytes_per_s(&self) -> u64 {
-        let of_store = self.link_bytes_per_s().min(self.disk_bytes_per_s());
-        let of_stores = of_store * u64::from(self.stores) / u64::from(REPLICATION_DEFAULT);
+        let of_stores = self.store_bytes_per_s() * u64::from(self.stores) / u64::from(REPLICATION_DEFAULT);
         of_stores.min(self.link_bytes_per_s() * self.clients.min(self.streams))
     }
 

@@ -4,6 +4,7 @@ use super::connection::{Connection, Request};
 use super::disk::Disk;
 use super::lease::{Lease, Queries};
 use super::network::Host;
+use super::plan::SLOW_DIVISOR;
 use super::stream::{Stream, frame_bytes};
 use super::{Fault, Plan, World};
 use crate::world::{empty_disk, open};
@@ -85,7 +86,7 @@ impl Store {
     }
 
     pub fn is_running(&self) -> bool {
-        matches!(self.fault(), None | Some(Fault::HungDisk))
+        matches!(self.fault(), None | Some(Fault::HungDisk | Fault::SlowLink | Fault::SlowDisk))
     }
 
     pub fn is_killed(&self) -> bool {
@@ -140,8 +141,12 @@ impl World {
         if !store.is_running() {
             self.scheduler.crash(store.process());
         }
-        if matches!(fault, Fault::Killed | Fault::PowerLost) {
-            self.network.cut(store.host);
+        let slow_rate = self.plan.store_bytes_per_s() / SLOW_DIVISOR;
+        match fault {
+            Fault::Killed | Fault::PowerLost => self.network.cut(store.host),
+            Fault::SlowLink => self.network.set_rate(store.host, slow_rate),
+            Fault::SlowDisk => store.disk.borrow_mut().set_rate(slow_rate),
+            Fault::HungProcess | Fault::HungDisk => {}
         }
         for other in self.stores.iter().filter(|other| store.is_killed() && other.id != id) {
             other.peers.borrow_mut().retain(|link, _| link.peer != id);
@@ -213,7 +218,7 @@ impl World {
 
     async fn complete_after(self: Rc<Self>, id: StoreId, op: DiskOp, time: Span) {
         self.scheduler.sleep(time).await;
-        if self.store(id).fault().is_none() {
+        if self.store(id).fault() != Some(Fault::HungDisk) {
             let done = self.store(id).disk.borrow_mut().complete(op);
             self.feed(id, Input::Disk(done));
         }

@@ -23,6 +23,7 @@ struct Write<'a> {
     data: Bytes,
     chain: Vec<StoreId>,
     is_pushed: bool,
+    may_report_primary: bool,
     attempts: Attempts,
 }
 
@@ -38,7 +39,17 @@ impl Client {
         };
         let chain = config.members.clone();
         let attempts = Attempts::of_write();
-        let write = Write { client: self, config, request, offset, data, chain, is_pushed: false, attempts };
+        let write = Write {
+            client: self,
+            config,
+            request,
+            offset,
+            data,
+            chain,
+            is_pushed: false,
+            may_report_primary: true,
+            attempts,
+        };
         let written_at = write.repeat_until_answered().await;
         self.numbers.borrow_mut().end(handle, request);
         written_at
@@ -116,6 +127,9 @@ impl Write<'_> {
             let written = self.commit().await;
             client.end_turn(turn, written.as_ref().err());
             return written;
+        }
+        if !self.is_pushed && client.is_left_behind(primary) && std::mem::take(&mut self.may_report_primary) {
+            return Err(Setback::Cancelled);
         }
         while !self.is_pushed {
             let first = self.first_store();

@@ -80,7 +80,7 @@ impl World {
         let handle = self.handles[self.rng.random_range(1..self.handles.len())];
         let to = self.servers[self.rng.random_range(0..self.servers.len())].id;
         let failure = if self.rng.random_bool(0.2) {
-            PrimaryFailure::Silent
+            PrimaryFailure::Silent { may_write: true }
         } else {
             PrimaryFailure::Unreachable { to, may_write: true }
         };

@@ -53,10 +53,23 @@ fn a_failed_store_is_left_behind_under_load() {
 
 #[test]
 fn each_kind_of_failure_is_noticed_while_all_links_are_full() {
-    for fault in Fault::ALL {
+    for fault in Fault::STOPS {
         let plan = Plan { link_mbit_per_s: 50, fault: Some(fault), ..SLOW_LINKS };
         let done = run(plan, false).unwrap_or_else(|failure| panic!("{}", failure.message));
         assert!(done.stats.duration_ms < DEAD_MS, "{fault:?}: calls have waited for the repair: {done:?}");
+    }
+}
+
+#[test]
+fn a_slow_store_does_not_set_the_pace_while_all_links_are_full() {
+    let full = Plan { link_mbit_per_s: 100, clients: 4, streams: 64, stream_mib: 4, ..SLOW_LINKS };
+    for plan in
+        seeds(6).flat_map(|seed| Fault::SLOWDOWNS.map(|fault| Plan { seed, fault: Some(fault), ..full }))
+    {
+        let done = run(plan, false).unwrap_or_else(|failure| panic!("{}", failure.message));
+        println!("{plan:?}: {} ms", done.stats.duration_ms);
+        // At the slow store's pace, the writes alone would take 20 times as long as they need.
+        assert!(done.stats.duration_ms < 5 * plan.ideal_ms(), "{plan:?}: {done:?}");
     }
 }
 

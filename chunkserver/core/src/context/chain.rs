@@ -17,9 +17,9 @@ impl Context {
     /// and forwards it at once, without waiting for the disk.
     pub fn on_push(&mut self, fragment: PushedFragment, data: Bytes, upstream: Upstream) {
         let PushedFragment { request, handle, index, total, ref chain, ref piece } = fragment;
-        if (REPLICATION_MAX as usize..STRIPS_MAX).contains(&chain.len()) {
-            // A chain this long lists the stores of an erasure-coded chunk. After this refusal, the client
-            // sends the data to the primary alone.
+        let is_of_coded_chunk = (REPLICATION_MAX as usize..STRIPS_MAX).contains(&chain.len());
+        if is_of_coded_chunk || chain.iter().any(|store| self.peers.slow.contains(store)) {
+            // After this refusal, the client sends the data to the primary alone.
             return self.notify_upstream(request, index, upstream, Some(Code::ChainBroken));
         }
 

@@ -59,7 +59,7 @@ impl Node {
         if matches!(input, Input::BeginFlowControl) {
             self.slow_stores.get_or_insert_default();
         }
-        let Node { cx, slow_stores: Some(watch), .. } = self else { return input };
+        let Node { chunks, cx, slow_stores: Some(watch), .. } = self else { return input };
         match &input {
             Input::Client { msg, data, .. } => {
                 watch.own.on_received(data.len());
@@ -83,6 +83,14 @@ impl Node {
                 }
             }
             Input::PeerBacklog { peer, is_bulk: true, .. } => watch.judge.on_backlog(*peer),
+            Input::MasterAnswer { handle, answer: Ok(config), .. } => {
+                let known = chunks.get(*handle).filter(|chunk| chunk.epoch() < config.epoch);
+                for store in known.into_iter().flat_map(|chunk| chunk.other_replicas(cx.id)) {
+                    if !config.members.contains(&store) {
+                        watch.judge.on_removed(cx.now, store);
+                    }
+                }
+            }
             Input::HostTraffic { bytes_per_s } => watch.own.on_host_traffic(*bytes_per_s),
             _ => {}
         }
@@ -105,6 +113,8 @@ impl Node {
         if now >= watch.next_round {
             watch.next_round = now + ROUND;
             watch.own.end_round(now, cx.store.queue.take_work(), cx.store.queue.is_seeking());
+            // Behind a slow store, a commit can wait for longer than its chunk counts as being written.
+            cx.lists.busy.iter().for_each(|handle| watch.on_write(now, *handle));
             watch.written.retain(|_, at| now.since(*at) < WRITTEN_FOR);
             let written = watch.written.keys().filter_map(|handle| chunks.get(*handle));
             let partners = written.flat_map(|chunk| chunk.other_replicas(cx.id)).collect();
@@ -113,7 +123,18 @@ impl Node {
         }
         if now >= watch.next_report {
             watch.next_report = now + REPORT_INTERVAL;
+            self.bypass_slow_stores();
             self.report_slow_stores();
+        }
+    }
+
+    /// A slow store still makes progress, so its chains would fill the window for all other writes.
+    fn bypass_slow_stores(&mut self) {
+        let Node { cx, slow_stores: Some(watch), .. } = self else { return };
+        cx.peers.slow = watch.judge.bypassed(cx.now).collect();
+        for store in cx.peers.slow.clone() {
+            let waiting = cx.staged.abort_chains_through(store);
+            cx.break_chains(waiting);
         }
     }
 

@@ -66,6 +66,8 @@ pub struct FailureDetector {
     suspects: BTreeMap<StoreId, Suspect>,
     /// Stores with slow disks, and when each last reported that.
     slow_disks: BTreeMap<StoreId, Time>,
+    /// When reports of slowness about each store were last believed.
+    found_slow: BTreeMap<StoreId, Time>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -201,8 +203,16 @@ impl FailureDetector {
 
         for store in &verdict.suspect {
             self.suspect(now, *store);
+            if what == FailureKind::Slow && suspects.contains(store) {
+                self.found_slow.insert(*store, now);
+            }
         }
         verdict
+    }
+
+    /// Whether other stores have lately found this one much slower than themselves.
+    pub fn is_slow(&self, now: Time, store: StoreId) -> bool {
+        self.found_slow.get(&store).is_some_and(|at| now.since(*at) < SUSPECTED_FOR)
     }
 
     /// Whether a store whose disk operation has taken `late` so far must take itself out of service. It stays

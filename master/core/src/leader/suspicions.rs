@@ -38,6 +38,10 @@ impl Suspicions {
         verdict
     }
 
+    pub(super) fn is_slow(&self, now: Time, store: StoreId) -> bool {
+        self.detector.is_slow(now, store)
+    }
+
     pub(super) fn is_reporting(&self, now: Time, reporter: StoreId, suspect: StoreId) -> bool {
         self.detector.is_reporting(now, reporter, suspect)
     }

@@ -6,6 +6,8 @@ use common::{ChunkHandle, Code, StoreId};
 use master_core::leader::{PrimaryFailure, PrimaryReport, ReplicaReport, Reporter};
 use master_core::{Command, Decision, FailureKind, HealthCheck, LeaderView};
 
+const SILENT: PrimaryFailure = PrimaryFailure::Silent { may_write: true };
+
 /// Sends a report while all stores are live, and returns the primary afterwards.
 fn report(
     cluster: &mut Cluster,
@@ -74,13 +76,41 @@ fn a_client_of_an_earlier_build_moves_only_a_suspected_primary() {
     let mut cluster = Cluster::new(3);
     let config = cluster.chunk("/f");
     let [a, b, _] = replicas(&config);
-    assert_eq!(report(&mut cluster, 0, "h", config.handle, PrimaryFailure::Silent), Ok(a));
+    assert_eq!(report(&mut cluster, 0, "h", config.handle, SILENT), Ok(a));
     cluster.apply(Command::Suspect { store: a, suspected: true });
     for at in [0, 60_000, 64_999] {
-        assert_eq!(report(&mut cluster, at, "h", config.handle, PrimaryFailure::Silent), Ok(a));
+        assert_eq!(report(&mut cluster, at, "h", config.handle, SILENT), Ok(a));
     }
-    assert_eq!(report(&mut cluster, 65_000, "h", config.handle, PrimaryFailure::Silent), Ok(b));
+    assert_eq!(report(&mut cluster, 65_000, "h", config.handle, SILENT), Ok(b));
     assert!(cluster.leader.unreachable_stores(ms(65_000)).is_empty());
+}
+
+#[test]
+fn only_a_writer_removes_a_primary_that_stores_have_lately_found_slow() {
+    let mut cluster = Cluster::new(3);
+    let config = cluster.chunk("/f");
+    let ChunkConfig { handle, epoch, primary, .. } = config;
+    let slow = ReplicaReport {
+        reporter: primary,
+        handle,
+        epoch,
+        suspects: vec![primary],
+        failure: FailureKind::Slow,
+    };
+    for at in [0, 1100] {
+        cluster.heard(ms(at), &[1, 2, 3]);
+        assert_eq!(cluster.leader.judge(ms(at), &cluster.state, &slow).decision.is_ok(), at > 0);
+    }
+
+    let removal =
+        Decision::Propose(Command::Reconfigure { handle, epoch, remove: vec![primary], primary: None });
+    for (at, may_write, is_removed) in [(2000, false, false), (2000, true, true), (11_100, true, false)] {
+        cluster.heard(ms(at), &[1, 2, 3]);
+        let reporter = Reporter { principal: None, host: "h".into() };
+        let report = PrimaryReport { reporter, handle, epoch, failure: PrimaryFailure::Silent { may_write } };
+        let decision = cluster.leader.on_primary_report(ms(at), &cluster.state, &report).unwrap();
+        assert_eq!(decision == removal, is_removed, "at {at} ms");
+    }
 }
 
 #[test]

@@ -27,6 +27,9 @@ const ANSWER_VALID_FOR: Span = Span::from_ms(1500);
 const COMPARED_MAX: usize = 6;
 /// A host counts as moving at least this many bytes a second.
 const LINK_BYTES_MIN: u64 = 32 << 10;
+/// A finding that the masters have believed holds for this time. Once writes bypass the store, they fill the
+/// other links, and no comparison shows the difference.
+const BYPASS_FOR: Span = Span::from_ms(10_000);
 
 #[derive(Clone, Copy, Debug)]
 struct Answer {
@@ -49,12 +52,25 @@ pub(super) struct Judge {
     found: BTreeSet<StoreId>,
     /// The stores that others have found slow, and when they last said so.
     told: BTreeMap<StoreId, Time>,
+    /// The slow stores that the masters have removed from a chunk, and when they first did.
+    bypassed: BTreeMap<StoreId, Time>,
 }
 
 impl Judge {
     pub fn slow_stores(&self, now: Time) -> BTreeSet<StoreId> {
         let told = self.told.iter().filter(|(_, at)| now.since(**at) < ROUND).map(|(store, _)| store);
-        self.found.iter().chain(told).copied().collect()
+        self.found.iter().chain(told).copied().chain(self.bypassed(now)).collect()
+    }
+
+    pub fn bypassed(&self, now: Time) -> impl Iterator<Item = StoreId> {
+        self.bypassed.iter().filter(move |(_, at)| now.since(**at) < BYPASS_FOR).map(|(store, _)| *store)
+    }
+
+    /// The masters have removed a store from a chunk. A bypass leads to more of that, so these do not prolong it.
+    pub fn on_removed(&mut self, now: Time, store: StoreId) {
+        if self.slow_stores(now).contains(&store) && !self.bypassed(now).any(|id| id == store) {
+            self.bypassed.insert(store, now);
+        }
     }
 
     /// Whether to send `SlowStore`. An earlier build does not know it, and hearsay could go round for ever.
@@ -80,7 +96,8 @@ impl Judge {
 
     fn on_answer(&mut self, now: Time, from: StoreId, pace: Option<Pace>, out: &mut Outbox) {
         self.answers.insert(from, Answer { at: now, pace });
-        if let Some(pace) = pace.filter(|_| self.awaited.contains(&from)) {
+        // Beside a bypass, a test would find the links about equal, and the next one would have to wait for long.
+        if let Some(pace) = pace.filter(|_| self.awaited.contains(&from) && self.bypassed.is_empty()) {
             self.test.begin_if_due(now, &self.unawaited, pace.link_bytes.max(LINK_BYTES_MIN), out);
         }
     }
@@ -105,6 +122,7 @@ impl Judge {
     ) {
         self.answers.retain(|_, answer| now.since(answer.at) < ANSWER_VALID_FOR);
         self.told.retain(|_, at| now.since(*at) < ROUND);
+        self.bypassed.retain(|_, at| now.since(*at) < BYPASS_FOR);
         self.sort_partners(own, &partners, &lagging);
 
         let is_disk_awaited = disks::keeps_writers_waiting(&own.pace());

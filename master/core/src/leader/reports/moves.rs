@@ -1,7 +1,7 @@
 //! Moves the role of primary away from a store that sends heartbeats, but that a client cannot reach.
 //!
-//! The client may be the faulty one, so its report never removes or suspects a store. The new primary needs the
-//! old one for its takeover. If it cannot reach it either, its own reports lead to that.
+//! The client may be the faulty one, so its report alone never removes or suspects a store. The new primary needs
+//! the old one for its takeover. If it cannot reach it either, its own reports lead to that.
 
 use super::complaints::UnreachableStore;
 use crate::leader::{Leadership, PROPOSAL_TIMEOUT, ReplicaReport};
@@ -53,7 +53,7 @@ impl Reporter {
 #[derive(Clone, Copy, Debug)]
 pub enum PrimaryFailure {
     /// A request has failed, for whatever reason. Clients of earlier builds report nothing else.
-    Silent,
+    Silent { may_write: bool },
     /// The primary answers no probes, but the replica `to` does. Only a client that may write gets a move.
     Unreachable { to: StoreId, may_write: bool },
 }
@@ -126,8 +126,8 @@ fn is_suspected(state: &Metadata, store: StoreId) -> bool {
 }
 
 impl Leadership {
-    /// Handles a client's report about a primary. One without heartbeats leaves the chunk. A live one only
-    /// loses its role: to the replica that the client names, or to any if other stores suspect it.
+    /// Handles a client's report about a primary. One that has no heartbeats or is slow leaves the chunk. Any
+    /// other only loses its role: to the replica that the client names, or to any if other stores suspect it.
     ///
     /// # Errors
     /// The chunk does not exist, or the move is refused. After `Busy` the client repeats its report, and
@@ -146,7 +146,11 @@ impl Leadership {
         }
 
         match failure {
-            PrimaryFailure::Silent => {
+            PrimaryFailure::Silent { may_write: true } if self.is_slow_and_spare(now, state, &config) => {
+                let remove = vec![config.primary];
+                Ok(Decision::Propose(Command::Reconfigure { handle, epoch, remove, primary: None }))
+            }
+            PrimaryFailure::Silent { .. } => {
                 let should_move = is_suspected(state, config.primary)
                     && self.complaints.add_failed_request(now, config.primary);
                 // The client has not asked for a move, and would take a refusal for the result of its request.
@@ -171,6 +175,13 @@ impl Leadership {
                 decision
             }
         }
+    }
+
+    /// A slow primary would report itself, but only when the writer's data has crossed its link.
+    fn is_slow_and_spare(&self, now: Time, state: &Metadata, config: &ChunkConfig) -> bool {
+        self.suspicions.is_slow(now, config.primary)
+            && config.code().is_none()
+            && state.storage().may_remove_replicas(state.step(), config.handle, &[config.primary]).is_ok()
     }
 
     /// The stores that clients have lately reported as unreachable.
