@@ -185,6 +185,8 @@ pub struct Shard {
     /// The attempts to accept a connection that fail for lack of file descriptors.
     failed_accepts: RefCell<FdShortage>,
     node: RefCell<Node>,
+    /// The empty list for the outputs of the next step, which saves an allocation for each.
+    outbox: Cell<Vec<Output>>,
     disk: Disk,
     lanes: Lanes,
     validity_table: Arc<ValidityTable>,
@@ -352,6 +354,7 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
         counters: RefCell::default(),
         deadline: Cell::new(None),
         deadline_changed: Notify::new(),
+        outbox: Cell::default(),
     });
     // The node has moved the recovered chunks into its own tables, and freed those of the recovery.
     crate::io::buffers::trim_heap_in_background();
@@ -505,7 +508,7 @@ impl Shard {
 
     /// Like `feed`, for a message that has arrived through this lane.
     fn feed_from(self: &Rc<Self>, lane: Option<usize>, input: Input) {
-        let mut out = vec![];
+        let mut out = self.outbox.take();
         let deadline = {
             let mut node = self.node.borrow_mut();
             let was_seeking = node.is_disk_seeking();
@@ -521,9 +524,10 @@ impl Shard {
                 self.validity_table.apply(*update);
             }
         }
-        for output in out {
+        for output in out.drain(..) {
             self.perform(output, lane);
         }
+        self.outbox.set(out);
         if deadline != self.deadline.replace(deadline) {
             self.deadline_changed.notify_one();
         }

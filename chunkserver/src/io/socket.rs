@@ -6,7 +6,7 @@ use crate::io::buffers::AlignedBuf;
 use crate::io::disk::Engine;
 use crate::io::ring;
 use crate::io::tls::TlsSession;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use common::wire::frame::MAGIC;
 use common::{ClusterId, PeerIdentity, PublicKey};
 use common_net::{
@@ -116,14 +116,12 @@ impl RawSocket {
             if sent == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            while sent > 0 {
-                let n = sent.min(data[0].len());
-                data[0] = data[0].slice(n..);
-                sent -= n;
-                if data[0].is_empty() {
-                    data.remove(0);
-                }
-            }
+            data.retain_mut(|part| {
+                let taken = sent.min(part.len());
+                sent -= taken;
+                part.advance(taken);
+                !part.is_empty()
+            });
             data.extend(rest);
         }
         Ok(())

@@ -275,28 +275,28 @@ impl SendQueue {
 
 /// Joins small parts that follow one another, which saves the kernel work.
 pub fn coalesce(parts: Vec<Bytes>) -> Vec<Bytes> {
-    const SMALL: usize = 4096;
-    let mut out: Vec<Bytes> = vec![];
-    let mut joined: Vec<u8> = vec![];
-    for part in parts {
-        if part.len() <= SMALL {
-            joined.extend_from_slice(&part);
-        } else {
-            if !joined.is_empty() {
-                out.push(std::mem::take(&mut joined).into());
-            }
-            out.push(part);
-        }
+    /// The kernel takes a larger part as a vector of its own faster than it can be copied.
+    const SMALL_BYTES: usize = 1024;
+    let are_small = |a: &Bytes, b: &Bytes| a.len().max(b.len()) <= SMALL_BYTES;
+    if !parts.windows(2).any(|pair| are_small(&pair[0], &pair[1])) {
+        return parts;
     }
-    if !joined.is_empty() {
-        out.push(joined.into());
-    }
-    out
+    let join = |run: &[Bytes]| if let [part] = run { part.clone() } else { run.concat().into() };
+    parts.chunk_by(are_small).map(join).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_small_neighbours_are_joined() {
+        let parts =
+            Vec::from_iter([60, 4096, 60, 70, 1, 4096, 4096, 9].map(|len| Bytes::from(vec![len as u8; len])));
+        let joined = coalesce(parts.clone());
+        assert_eq!(Vec::from_iter(joined.iter().map(Bytes::len)), [60, 4096, 131, 4096, 4096, 9]);
+        assert_eq!(joined.concat(), parts.concat());
+    }
 
     #[tokio::test]
     async fn reads_wait_until_others_have_taken_their_responses_but_not_for_long() {

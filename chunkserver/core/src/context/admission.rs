@@ -197,6 +197,10 @@ impl Admission {
         self.unfinished.remove(&conn);
     }
 
+    pub fn holds_writes(&self) -> bool {
+        !(self.pushes.held.is_empty() && self.inline.held.is_empty())
+    }
+
     pub fn held(&self) -> impl Iterator<Item = ReplyTo> {
         self.pushes.held.iter().chain(self.inline.held.iter()).map(|request| request.reply_to)
     }

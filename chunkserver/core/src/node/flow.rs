@@ -111,6 +111,9 @@ impl Node {
         loop {
             let cx = &mut self.cx;
             cx.admission.set_staged_writes(cx.staged.write_count());
+            if !cx.admission.holds_writes() {
+                return;
+            }
             let is_serving = cx.current_lease().is_some();
             let next = if is_serving { cx.admission.next_turn(cx.now) } else { cx.admission.take_any() };
             if next.is_empty() {
