@@ -1,7 +1,7 @@
 //! Gets a chunk's configuration after a failed request, and another primary if the client cannot reach the
 //! present one. `client_core::reachability` makes the decisions.
 
-use super::ChunkIo;
+use super::{ADDRESS_LOOKUP_TIMEOUT, ChunkIo};
 use crate::support::backoff::Backoff;
 use crate::support::boot_time::boot_time;
 use crate::{Error, Result};
@@ -98,10 +98,12 @@ impl ChunkIo {
         };
         let is_frozen = answer.is_none();
 
-        // If pushes wait for a store that was removed, the table says whether the masters suspect it.
         removed.retain(|store| !config.members.contains(store) && self.windows.has_pushes(*store));
-        if config.members.iter().any(|m| self.conns.rack(*m).is_none()) || silent || !removed.is_empty() {
+        if config.members.iter().any(|m| self.conns.rack(*m).is_none()) || silent {
             self.refresh_addresses().await?;
+        } else if !removed.is_empty() {
+            // The table says whether waiting pushes should bypass the store. The call can do without that.
+            self.masters.within(ADDRESS_LOOKUP_TIMEOUT, self.refresh_addresses()).await;
         }
         for store in removed.into_iter().filter(|store| self.conns.on_removed(*store)) {
             self.windows.fail_waiting_pushes(store);
