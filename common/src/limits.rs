@@ -204,6 +204,8 @@ pub const REPAIR_ATTEMPT_MS: u64 = 180_000;
 pub const WRITE_PAUSE_MS: u64 = 500;
 /// Default period in which a store reads and checks all its data, in seconds: 14 days.
 pub const SCRUB_PERIOD_S: u64 = 14 * 24 * 3600;
+/// Masters, stores and clients avoid a suspected store for at least this time, in milliseconds.
+pub const SUSPECTED_MS: u64 = 10_000;
 /// A store reports a disk operation that takes longer than this to the masters, in milliseconds.
 pub const DISK_LATE_MS: u64 = 100;
 /// A store takes itself out of service when a disk operation takes longer than this, unless the disks of too

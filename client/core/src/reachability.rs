@@ -3,7 +3,7 @@
 //! A request without an answer proves little: the primary may be waiting for its disk, or for another
 //! replica. So the evidence comes from probes, which a store answers without either.
 
-use common::limits::SESSION_MS;
+use common::limits::{SESSION_MS, SUSPECTED_MS};
 use common::wire::ChunkConfig;
 use common::{Epoch, Span, StoreId, Time};
 
@@ -23,7 +23,7 @@ const PROBE_PAUSE: Span = Span::from_ms(100);
 /// How long writes bypass a store after a forwarding chain with that store has timed out.
 const BROKEN_CHAIN_TTL: Span = Span::from_ms(3000);
 /// How long writes bypass a store that the masters have removed and suspect. No suspicion is shorter.
-const LEFT_BEHIND_TTL: Span = Span::from_ms(10_000);
+const LEFT_BEHIND_TTL: Span = Span::from_ms(SUSPECTED_MS);
 
 /// What recent probes say about a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 //! replicated: each leader starts from scratch, and callers pass its local time.
 
 use super::ReplicaReport;
-use common::limits::{MIN_REPLICAS, SELF_FENCE_MS};
+use common::limits::{MIN_REPLICAS, SELF_FENCE_MS, SUSPECTED_MS};
 use common::{ChunkHandle, Span, StoreId, Time};
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ const SLOW_DISK_REPORT_TIMEOUT: Span = Span::from_ms(500);
 const SELF_FENCED_DIVISOR: usize = 8;
 /// How long a store is suspected at first. The period doubles, up to `SUSPICION_DOUBLINGS_MAX` times, if the
 /// store fails again within one period after the suspicion has ended.
-const SUSPECTED_FOR: Span = Span::from_ms(10_000);
+const SUSPECTED_FOR: Span = Span::from_ms(SUSPECTED_MS);
 const SUSPICION_DOUBLINGS_MAX: u32 = 6;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

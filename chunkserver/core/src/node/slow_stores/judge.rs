@@ -12,6 +12,7 @@ use super::link_test::LinkTest;
 use super::own_pace::OwnPace;
 use super::{ROUND, SLOW_FACTOR, disks};
 use crate::io::{Outbox, Output};
+use common::limits::SUSPECTED_MS;
 use common::wire::chunk_chunk::{ASK_PACE, Pace, Peer};
 use common::{ChunkHandle, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +30,7 @@ const COMPARED_MAX: usize = 6;
 const LINK_BYTES_MIN: u64 = 32 << 10;
 /// A finding that the masters have believed holds for this time. Once writes bypass the store, they fill the
 /// other links, and no comparison shows the difference.
-const BYPASS_FOR: Span = Span::from_ms(10_000);
+const BYPASS_FOR: Span = Span::from_ms(SUSPECTED_MS);
 
 #[derive(Clone, Copy, Debug)]
 struct Answer {
