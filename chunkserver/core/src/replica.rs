@@ -92,6 +92,7 @@ impl<'a> ReplicaMut<'a> {
             _ if chunk.is_stale_epoch(request.epoch) => cx.refuse(&request, Code::StaleEpoch),
             _ if request.epoch > epoch => chunk.park_for(QueryKind::Confirm, request, cx),
             _ if chunk.config().primary != cx.id => cx.refuse(&request, Code::NotPrimary),
+            _ if chunk.would_pass_parked_write(&request) => chunk.park(request, cx),
             Some(primary) if primary.is_serving() => handler(primary, chunk, request, cx),
             Some(_) => chunk.park(request, cx),
             // After a restart, for example, the primary does not know which writes the others have.

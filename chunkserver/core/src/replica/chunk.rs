@@ -192,6 +192,13 @@ impl<'a> ChunkMut<'a> {
         self.query_masters(query, cx);
     }
 
+    /// Whether this is a write, and one of a later epoch waits for the masters. That one would undo it.
+    pub(super) fn would_pass_parked_write(&self, request: &ClientRequest) -> bool {
+        let is_write = |request: &ClientRequest| matches!(request.msg, ClientChunk::Write { .. });
+        let is_ahead = |parked: &ClientRequest| is_write(parked) && parked.epoch > request.epoch;
+        is_write(request) && self.activity.waiting.iter().any(is_ahead)
+    }
+
     /// Schedules the waiting requests to be handled again after the current handler.
     pub fn resume(&self, cx: &mut Context) {
         if !self.activity.waiting.is_empty() {
