@@ -2,4 +2,5 @@
 
 pub mod fair;
 pub mod progress;
+pub mod shares;
 pub mod window;
