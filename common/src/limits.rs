@@ -165,6 +165,10 @@ pub const RAFT_HEARTBEAT_MS: u64 = 100;
 /// If nothing comes from the leading master for this time while a request is open, the other masters are
 /// asked, too. A client that has just heard from the leader waits longer. In milliseconds.
 pub const MASTER_SILENT_MS: u64 = 3 * RAFT_HEARTBEAT_MS;
+/// The leader sends a client a notice when a request has waited for its turn for this time, in milliseconds.
+pub const QUEUE_NOTICE_AFTER_MS: u64 = 400;
+/// The leader repeats its notice to a waiting client after this time, in milliseconds.
+pub const QUEUE_NOTICE_MS: u64 = 1000;
 /// Shortest election timeout, in milliseconds. A follower begins an election this long after the leader's
 /// lease (`ELECTION_MS_MAX`) has ended, so 750-900 ms after it last heard from the leader. It does not wait
 /// if it sees that the leader's process has exited.

@@ -14,7 +14,7 @@ pub(crate) mod wall_clock;
 use crate::raft::deferred_followers::Followers;
 use crate::raft::network::{FollowerAcks, SinceBoot};
 use crate::raft::state_machine::SharedState;
-use crate::raft::{Logged, Raft, RaftNode, TypeConfig};
+use crate::raft::{Applied, Logged, Raft, RaftNode, TypeConfig};
 use batcher::Batcher;
 use cache_waits::{CacheMark, CacheWakers};
 use common::limits::ELECTION_MS_MAX;
@@ -103,6 +103,8 @@ pub struct Leader {
     read_requested: Notify,
     /// The commands that wait for a batch, each with its size in bytes.
     proposals: mpsc::Sender<(Proposal, usize)>,
+    /// The same for the commands that pass all others.
+    urgent_proposals: mpsc::Sender<(Proposal, usize)>,
     acknowledged: Arc<FollowerAcks>,
     /// How fast the followers answer.
     pub followers: Arc<Followers>,
@@ -124,7 +126,8 @@ struct Proposal {
     term: Option<u64>,
     /// Keeps mounts from caching the affected entries until the command is applied.
     cache_mark: Option<CacheMark>,
-    answer: oneshot::Sender<Result<Reply, NotServing>>,
+    /// Gets the reply, and the time that it took to apply the command.
+    answer: oneshot::Sender<Result<(Reply, Duration), NotServing>>,
 }
 
 impl Leader {
@@ -138,6 +141,7 @@ impl Leader {
         time_scale: u64,
     ) -> io::Result<Arc<Leader>> {
         let (proposals, queue) = mpsc::channel(PROPOSALS_MAX);
+        let (urgent_proposals, urgent) = mpsc::channel(PROPOSALS_MAX);
         let leader = Arc::new(Leader {
             raft,
             state,
@@ -156,6 +160,7 @@ impl Leader {
             waiting_reads: Mutex::default(),
             read_requested: Notify::new(),
             proposals,
+            urgent_proposals,
             acknowledged,
             followers,
             commit_times: SharedHistogram::default(),
@@ -165,7 +170,7 @@ impl Leader {
         });
 
         common_net::task::spawn(leader.clone().run_read_index_rounds());
-        common_net::task::spawn(leader.clone().run_batches(Batcher::new(queue)?));
+        common_net::task::spawn(leader.clone().run_batches(Batcher::new(urgent, queue)?));
         Ok(leader)
     }
 
@@ -289,6 +294,18 @@ impl Leader {
         }
     }
 
+    /// Whether this master leads, or follows another one.
+    pub fn knows_leader(&self) -> bool {
+        self.raft.server_metrics().borrow_watched().current_leader.is_some()
+    }
+
+    /// Waits until `knows_leader` holds, at most until `until`.
+    pub async fn wait_for_leader(self: Arc<Self>, until: Instant) {
+        let mut metrics = self.raft.server_metrics();
+        let known = async { while !self.knows_leader() && metrics.changed().await.is_ok() {} };
+        let _ = tokio::time::timeout_at(until.into(), known).await;
+    }
+
     /// If this master is not the leader, or has offered leadership: the refusal, which names the leader if it
     /// is known.
     fn redirect(&self) -> Option<NotServing> {
@@ -380,16 +397,17 @@ impl Leader {
         let (answer, answered) = oneshot::channel();
         let proposed = async {
             let bytes = common::wire::encoded_len(&command);
-            self.proposals.send((Proposal { command, term, cache_mark: mark, answer }, bytes)).await.ok()?;
+            let queue = if is_urgent(&command) { &self.urgent_proposals } else { &self.proposals };
+            queue.send((Proposal { command, term, cache_mark: mark, answer }, bytes)).await.ok()?;
             answered.await.ok()
         };
         let began = Instant::now();
         let done = tokio::time::timeout(QUORUM_TIMEOUT, proposed).await;
         let done = done.ok().flatten().unwrap_or_else(|| Err(self.redirect().unwrap_or(UNAVAILABLE)));
-        if done.is_ok() {
-            self.commit_times.add_time(began.elapsed().as_micros() as u64);
-        }
-        done
+        let (reply, cost) = done?;
+        self.commit_times.add_time(began.elapsed().as_micros() as u64);
+        common_net::charge(cost);
+        Ok(reply)
     }
 
     /// Writes the proposed commands to the log, in batches.
@@ -449,7 +467,10 @@ impl Leader {
             let mut written = written.map_err(|_| UNAVAILABLE)?;
             for (answer, mark) in answers {
                 let done = match written.next().await {
-                    Some(Ok(Ok(done))) => Ok(done.response.0.expect("a command has an answer")),
+                    Some(Ok(Ok(done))) => {
+                        let Applied { reply, cost } = done.response;
+                        Ok((reply.expect("a command has an answer"), cost))
+                    }
                     Some(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => Err(not_leader(forward)),
                     _ => Err(UNAVAILABLE),
                 };
@@ -585,11 +606,12 @@ impl Leader {
         self.leadership.lock().on_holder_contact(holder, at);
     }
 
-    /// The clients with lock delegations that lose them, and the next step for each.
-    pub fn holders_to_end(&self) -> Vec<(ClientId, EvictionStep)> {
+    /// The clients with lock delegations that lose them, and the next step for each. `own_delay` is the time for
+    /// which renewals may have waited here.
+    pub fn holders_to_end(&self, own_delay: Duration) -> Vec<(ClientId, EvictionStep)> {
         self.decide(|leadership, state, now| {
             self.locks.retain_recalls(|holder| state.sharing().locks().is_holder(holder));
-            leadership.holders_to_evict(now, state)
+            leadership.holders_to_evict(Time(now.0.saturating_sub(own_delay.as_nanos() as u64)), state)
         })
     }
 
@@ -607,6 +629,20 @@ impl Leader {
         let command = AccessCommand::AddSecret { secret };
         self.propose(Command::Access(command), term).await.map(drop)
     }
+}
+
+/// Whether a store waits for this command to get a lease, or to go on without a failed one.
+fn is_urgent(command: &Command) -> bool {
+    use Command::{Confirmed, Reconfigure, Register, RegisterBy, StoreDown, StorePosition};
+    matches!(
+        command,
+        Register(_)
+            | RegisterBy { .. }
+            | StorePosition { .. }
+            | StoreDown { .. }
+            | Reconfigure { .. }
+            | Confirmed { .. }
+    )
 }
 
 fn not_leader(forward: ForwardToLeader<TypeConfig>) -> NotServing {

@@ -163,6 +163,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         cluster,
         credentials: credentials.clone(),
         callers: Arc::default(),
+        gate: Arc::default(),
         last_uses: Default::default(),
         log: segments.clone(),
         load_histories: Default::default(),

@@ -24,6 +24,7 @@ mod mutations;
 mod reader;
 mod slow;
 mod stops;
+mod turns;
 
 use crate::certificates::enable::TlsRollout;
 use crate::leader::Leader;
@@ -43,7 +44,7 @@ use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::frame::Kind;
 use common::{Code, PeerIdentity};
-use common_net::{Frame, Handler, Peer, Reply, ReplyFuture};
+use common_net::{Frame, Gate, Handler, Peer, Reply, ReplyFuture, Schedule};
 use delegations::NameRequests;
 use differences::DifferenceRequests;
 use events::Auditor;
@@ -55,6 +56,7 @@ use slow::{RequestTimes, SlowRequests};
 use std::sync::Arc;
 use std::time::Instant;
 use stops::PlannedStops;
+use turns::Pace;
 
 /// Passes each request to its handler.
 pub struct Rpc {
@@ -123,6 +125,7 @@ pub struct RequestHandler(pub Arc<Rpc>);
 pub struct Connection {
     inbound: InboundState,
     guard: ConnectionGuard,
+    pace: Pace,
 }
 
 impl Handler for RequestHandler {
@@ -138,7 +141,23 @@ impl Handler for RequestHandler {
         if !self.0.leader.state().callers().is_removed(&peer.identity) {
             self.0.master.last_uses.add(&listed.connected);
         }
-        Connection { inbound: InboundState::new(self.0.master.images.clone()), guard: listed }
+        Connection {
+            inbound: InboundState::new(self.0.master.images.clone()),
+            guard: listed,
+            pace: Pace::default(),
+        }
+    }
+
+    fn gate(&self) -> Arc<Gate> {
+        self.0.master.gate.clone()
+    }
+
+    fn schedule(&self, state: &mut Connection, frame: &Frame) -> Schedule {
+        state.pace.schedule(&self.0.leader, frame)
+    }
+
+    fn is_serving(&self) -> bool {
+        self.0.leader.leads_majority()
     }
 
     fn handle(&self, state: &mut Connection, frame: Frame) -> ReplyFuture {

@@ -23,7 +23,7 @@ use common::wire::access::MemberItem;
 use common::wire::client_master::{KnownMaster, MasterIdentity, Status};
 use common::wire::health::HealthReport;
 use common::{ClusterId, Code, PublicKey, StoreId};
-use common_net::{Credentials, Introduction};
+use common_net::{Credentials, Gate, Introduction};
 use contacts::RaftContacts;
 use first_version::FirstVersion;
 use last_use::LastUses;
@@ -70,6 +70,8 @@ pub struct Master {
     /// The certificate of this master. Without one, the cluster is open.
     pub credentials: Credentials,
     pub callers: Arc<Callers>,
+    /// The turns of clients.
+    pub gate: Arc<Gate>,
     pub last_uses: LastUses,
     pub log: LogStore,
     /// The load of the stores within the last hour.
@@ -183,7 +185,7 @@ impl Master {
         for (id, master) in view.masters.iter_mut().filter(|(_, master)| master.silent_ms.is_some()) {
             master.refusal = self.peers.dial_error_of(*id);
         }
-        let report = common_net::task::spawn_blocking(move || HealthCheck::new(&state).findings(&view)).await;
+        let report = common_net::off_thread(move || HealthCheck::new(&state).findings(&view)).await;
         report.map_err(|_| NotServing { code: Code::Unavailable, leader: None })
     }
 }

@@ -17,10 +17,10 @@ pub(crate) mod watch;
 
 use crate::leader::Leader;
 use crate::server::{DiskUsage, Master, StoreSpace};
-use common::limits::{CHUNK_BYTES_MAX, CLIENT_ANSWERS_MS, ORPHAN_UNEXTENDED_FULL_MS, has_space};
+use common::limits::{CHUNK_BYTES_MAX, CLIENT_ANSWERS_MS, ORPHAN_UNEXTENDED_FULL_MS, SESSION_MS, has_space};
 use common::wire::health::events::{EventKind, EventNote};
-use common::{Principal, SessionId, StoreId};
-use master_core::leader::{Conversions, EvictionStep, Repairs};
+use common::{Principal, SessionId, Span, StoreId, Time};
+use master_core::leader::{Conversions, EvictionStep, Leadership, Repairs};
 use master_core::{AccessCommand, Command, ExpiryCutoffs, Metadata, orphan_cutoff_ns, report_cutoff_ns};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,6 +40,8 @@ const EXPIRE_INODES_MAX: u32 = 512;
 const SPACE_REQUEST_TTL: Duration = Duration::from_secs(1);
 /// A file that has no name yet, and that nobody writes to, is deleted after this time.
 const UPLOAD_EXPIRY_MS: u64 = 3600 * 1000;
+/// A flood of renewals or handshakes keeps the locks of a dead client for this much longer at most.
+const RENEWALS_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of expired client certificates that are removed in one round.
 const EXPIRED_CLIENTS_MAX: usize = 64;
 
@@ -57,6 +59,9 @@ pub async fn run(master: Arc<Master>) {
 
     loop {
         tokio::time::sleep(TICK).await;
+        // If this thread has stood still, heartbeats wait in its sockets. They are read before silence is judged.
+        let heard_until = leader.now();
+        tokio::task::yield_now().await;
         let Some(term) = leader.begin_term_if_new() else {
             (repairs, conversions) = Default::default();
             reported.clear();
@@ -72,7 +77,7 @@ pub async fn run(master: Arc<Master>) {
             let now_ns = leader.log_time_ns();
             leader.decide(|leadership, _, _| leadership.expiry.on_quorum(now_ns));
         }
-        end_expired_leases(leader, term, &mut lapsed).await;
+        end_expired_leases(leader, term, heard_until, &mut lapsed).await;
 
         let news = leader.decide(|leadership, state, now| leadership.take_store_observations(now, state));
         repairs.on_store_observations(&news);
@@ -90,7 +95,7 @@ pub async fn run(master: Arc<Master>) {
         let is_due = expired.elapsed() > EXPIRE_EVERY;
         // Once a holder is being ended, continue at every tick: programs may be waiting for its locks.
         if is_due || are_holders_ending {
-            are_holders_ending = end_lock_holders(leader, term).await;
+            are_holders_ending = end_lock_holders(&master, term).await;
         }
         if is_due {
             expired = Instant::now();
@@ -107,8 +112,19 @@ pub async fn run(master: Arc<Master>) {
 const ENDED_LEASES_MAX: usize = 256;
 
 /// Ends expired leases. `logged` prevents repeated warnings while there is no quorum to end them.
-async fn end_expired_leases(leader: &Leader, term: u64, logged: &mut BTreeSet<(StoreId, SessionId)>) {
-    let lapsed = leader.decide(|leadership, state, now| leadership.leases.expired(now, state));
+async fn end_expired_leases(
+    leader: &Leader,
+    term: u64,
+    heard_until: Time,
+    logged: &mut BTreeSet<(StoreId, SessionId)>,
+) {
+    let lapsed = leader.decide(|Leadership { leases, .. }, state, now| {
+        let mut lapsed = leases.expired(now, state);
+        lapsed.retain(|(store, session)| {
+            leases.silent_for(heard_until, *store, *session) > Span::from_ms(SESSION_MS)
+        });
+        lapsed
+    });
     logged.retain(|session| lapsed.contains(session));
     for (store, session) in lapsed.iter().filter(|lease| logged.insert(**lease)) {
         tracing::warn!(%store, %session, "the lease of a store has expired");
@@ -153,8 +169,9 @@ async fn add_secrets(leader: &Leader, term: u64) {
 }
 
 /// Fences silent clients, and releases the locks of fenced ones. Returns whether there were any.
-async fn end_lock_holders(leader: &Leader, term: u64) -> bool {
-    let ending = leader.holders_to_end();
+async fn end_lock_holders(master: &Master, term: u64) -> bool {
+    let leader = &master.leader;
+    let ending = leader.holders_to_end(master.gate.renewals_delay().min(RENEWALS_DELAY_MAX));
     for &(holder, step) in &ending {
         // Without a majority nothing is decided, and the next round tries again.
         match step {

@@ -11,7 +11,8 @@ mod search;
 mod spares;
 pub(crate) mod statuses;
 
-use crate::{Conn, Distances, Expected, Frame, Introduction, NetError, Patience, resolver};
+use crate::connection::progress::wait_while_moving;
+use crate::{Conn, Distances, Expected, Frame, Introduction, NetError, Patience, growing_timeout, resolver};
 use addresses::Addresses;
 use common::limits::{LOCK_WAIT_MS, MASTER_SILENT_MS, SESSION_MS};
 use common::round_trip::RoundTrip;
@@ -19,7 +20,7 @@ use common::wire::frame::Kind;
 use common::wire::{self, Caller, Encoded, FromMaster, Message};
 use common::{ClusterId, Code, Refusal};
 use futures::future::BoxFuture;
-use leader_pace::{LeaderPace, SUCCESSOR_AFTER};
+use leader_pace::Deadline;
 use spares::Spares;
 use std::any::Any;
 use std::sync::atomic::AtomicU64;
@@ -101,6 +102,7 @@ struct Request<'a> {
     may_send: MaySend<'a>,
     reply_kind: Kind,
     decode_reply: DecodeReply,
+    deadline: Deadline,
 }
 
 type DecodeReply = fn(&[u8]) -> Result<Box<dyn AnyReply>, Code>;
@@ -148,7 +150,6 @@ pub struct Masters {
     /// The task that holds this lock searches for the leader. Others wait for its result.
     search: tokio::sync::Mutex<()>,
     spares: Spares,
-    pace: Mutex<LeaderPace>,
     /// Empty if the caller is a server.
     distances: Distances,
 }
@@ -172,7 +173,6 @@ impl Masters {
             leader: watch::Sender::new(None),
             search: tokio::sync::Mutex::new(()),
             spares: Spares::default(),
-            pace: Mutex::default(),
             distances: Distances::default(),
         }
     }
@@ -222,7 +222,7 @@ impl Masters {
     }
 
     /// Retries a request until a leader replies or the deadline passes. A deadline that is too short for the
-    /// round-trip time is extended.
+    /// round-trip time is extended, and so is that of a request that waits for its turn at the leader.
     pub async fn ask<Q: Message, A: FromMaster>(
         &self,
         request: &Q,
@@ -250,13 +250,15 @@ impl Masters {
         patience: Patience,
         deadline: Instant,
     ) -> Result<A, Unanswered> {
+        let began = Instant::now();
         let request = Request {
+            deadline: Deadline::new(began, deadline),
             message: Encoded::new(request),
             may_send,
             reply_kind: A::KIND,
             decode_reply: |body| Ok(Box::new(wire::decode::<A>(body)?)),
         };
-        let reply: Box<dyn Any> = self.retry_until(&request, patience, deadline).await?;
+        let reply: Box<dyn Any> = self.retry_until(&request, patience, began).await?;
         Ok(*reply.downcast().expect("`decode_reply` returns this type"))
     }
 
@@ -264,20 +266,17 @@ impl Masters {
         &'a self,
         request: &'a Request<'a>,
         patience: Patience,
-        deadline: Instant,
+        began: Instant,
     ) -> BoxFuture<'a, Result<Box<dyn AnyReply>, Unanswered>> {
         Box::pin(async move {
-            let began = Instant::now();
             let mut now = began;
             let mut last = None;
             let late = |last: Option<String>| {
                 let last = last.unwrap_or_else(|| "nobody was asked".into());
                 Err(Unanswered::Late { ms: began.elapsed().as_millis() as u64, last })
             };
-            let is_short = patience == Wait::Short.patience();
-            // The address of a leader that has kept this request waiting.
-            let mut slow_leader: Option<String> = None;
             loop {
+                let deadline = request.deadline.get();
                 let round_trip = self.round_trip();
                 let earliest = began + round_trip.for_transfer(Duration::ZERO);
                 let left = deadline.max(earliest).saturating_duration_since(now);
@@ -285,31 +284,20 @@ impl Masters {
                     return late(last);
                 }
                 let leader = self.leader();
-                let patience =
-                    leader.as_ref().map_or(patience, |conn| self.patience_with(conn, patience, now));
+                let patience = leader.as_ref().map_or(patience, |conn| self.patience_with(conn, patience));
                 let patience = Patience {
                     quiet: round_trip.for_reply(patience.quiet).min(left),
                     most: round_trip.for_transfer(patience.most).min(left),
                 };
                 let asked = match leader {
-                    Some(leader) => {
-                        let asked = self.ask_leader(&leader, request, patience, now).await;
-                        if is_short && now.elapsed() >= round_trip.for_transfer(SUCCESSOR_AFTER) {
-                            slow_leader = Some(leader.addr().into());
-                        }
-                        asked
+                    Some(leader) => self.ask_leader(&leader, request, patience, now).await,
+                    None => {
+                        let limit = || left.max(request.deadline.get().saturating_duration_since(now));
+                        Box::pin(self.search(None, None, request, patience, &limit)).await
                     }
-                    None => Box::pin(self.search(None, None, request, patience, left)).await,
                 };
                 match asked {
-                    Attempt::Answered(answer) => {
-                        if slow_leader
-                            .is_some_and(|slow| self.leader().is_some_and(|conn| conn.addr() == slow))
-                        {
-                            self.pace.lock().expect("never poisoned").on_late_answer(Instant::now());
-                        }
-                        return Ok(answer);
-                    }
+                    Attempt::Answered(answer) => return Ok(answer),
                     Attempt::Refused(refusal) => return Err(refusal.into()),
                     Attempt::Cancelled => return late(last),
                     Attempt::Retry(why) => (now, last) = (Instant::now(), Some(why)),
@@ -319,11 +307,11 @@ impl Masters {
     }
 
     /// The timeouts for a request to `leader`. Servers keep the usual ones, on which their leases depend.
-    fn patience_with(&self, leader: &Conn, usual: Patience, now: Instant) -> Patience {
+    fn patience_with(&self, leader: &Conn, usual: Patience) -> Patience {
         if self.introduction.caller != Caller::Client {
             return usual;
         }
-        self.pace.lock().expect("never poisoned").patience(usual, leader.receive_progress().quiet(), now)
+        leader_pace::patience(usual, leader.receive_progress().quiet())
     }
 
     /// Whether further requests can use a connection.
@@ -393,17 +381,25 @@ impl Masters {
         if !(request.may_send)() {
             return Attempt::Cancelled;
         }
-        let rest = || patience.most.saturating_sub(began.elapsed());
+        let most = || {
+            let queued = request.deadline.watch(leader).map(|until| until.saturating_duration_since(began));
+            patience.most.max(queued.unwrap_or_default())
+        };
+        let quiet = || {
+            if leader.queued_until().is_some() { Duration::ZERO } else { leader.receive_progress().quiet() }
+        };
         let mut call = std::pin::pin!(async {
             let answer =
                 leader.enqueue(leader.reserve().await?, &request.message, 0, vec![])?.into_receiver();
             request.parse_reply(leader, &answer.await.map_err(|_| leader.closed_error())?)
         });
-        let mut answer = leader.receive_progress().wait(patience, &mut call).await;
+        let mut answer = wait_while_moving(|| Patience { most: most(), ..patience }, quiet, &mut call).await;
+        let waited = if answer.is_none() { began.elapsed() } else { Duration::ZERO };
+        let rest = || most().saturating_sub(waited);
         if answer.is_none() && !rest().is_zero() {
             answer = tokio::select! {
-                answer = tokio::time::timeout(rest(), &mut call) => answer.ok(),
-                found = Box::pin(self.search(Some(leader), None, request, patience, rest())) => return found,
+                answer = growing_timeout(rest, &mut call) => answer,
+                found = Box::pin(self.search(Some(leader), None, request, patience, &rest)) => return found,
             };
         }
         let late = || NetError::Timeout { addr: leader.addr().into(), ms: patience.most.as_millis() as u64 };
@@ -417,7 +413,15 @@ impl Masters {
                     self.forget_leader(leader);
                     match hint.filter(|hint| *hint != leader.addr()) {
                         Some(hint) => {
-                            Box::pin(self.search(None, Some(hint), request, patience, rest())).await
+                            // The named master may have a queue, too.
+                            let first = request.deadline.get();
+                            let rest = patience.most.saturating_sub(began.elapsed());
+                            let now = Instant::now();
+                            let limit = || match request.deadline.get() {
+                                moved if moved > first => moved.saturating_duration_since(now),
+                                _ => rest,
+                            };
+                            Box::pin(self.search(None, Some(hint), request, patience, &limit)).await
                         }
                         None => Attempt::Retry(format!("{}: {refusal}", leader.addr())),
                     }

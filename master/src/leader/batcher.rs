@@ -41,6 +41,8 @@ impl<T> Batch<T> {
 pub struct Batcher<T> {
     /// The commands, each with its size in bytes.
     queue: mpsc::Receiver<(T, usize)>,
+    /// These are taken first.
+    urgent: mpsc::Receiver<(T, usize)>,
     timer: PreciseTimer,
     /// Expected size of the next batch: the last batch plus the commands that were queued when it completed.
     expected_len: usize,
@@ -50,12 +52,16 @@ pub struct Batcher<T> {
 }
 
 impl<T> Batcher<T> {
-    pub fn new(queue: mpsc::Receiver<(T, usize)>) -> io::Result<Batcher<T>> {
+    pub fn new(
+        urgent: mpsc::Receiver<(T, usize)>,
+        queue: mpsc::Receiver<(T, usize)>,
+    ) -> io::Result<Batcher<T>> {
         let expected = 1;
         let max_wait = Duration::ZERO;
         let began = Instant::now();
         Ok(Batcher {
             queue,
+            urgent,
             timer: PreciseTimer::new()?,
             expected_len: expected,
             max_wait,
@@ -66,7 +72,12 @@ impl<T> Batcher<T> {
     /// The next batch; empty when the queue is closed.
     pub async fn next(&mut self) -> Vec<T> {
         let mut batch = Batch { commands: vec![], bytes: 0 };
-        match self.queue.recv().await {
+        let first = tokio::select! {
+            biased;
+            Some(urgent) = self.urgent.recv() => Some(urgent),
+            first = self.queue.recv() => first,
+        };
+        match first {
             Some((command, bytes)) => batch.push(command, bytes),
             None => return vec![],
         }
@@ -78,7 +89,7 @@ impl<T> Batcher<T> {
         let until = Instant::now() + self.max_wait;
         loop {
             while !batch.is_full()
-                && let Ok((command, bytes)) = self.queue.try_recv()
+                && let Ok((command, bytes)) = self.urgent.try_recv().or_else(|_| self.queue.try_recv())
             {
                 batch.push(command, bytes);
             }
@@ -154,7 +165,7 @@ mod tests {
 
     fn batcher() -> (mpsc::Sender<(u32, usize)>, Batcher<u32>) {
         let (send, queue) = mpsc::channel(2 * BATCH_MAX);
-        (send, Batcher::new(queue).expect("there are descriptors"))
+        (send, Batcher::new(mpsc::channel(1).1, queue).expect("there are descriptors"))
     }
 
     async fn next(batcher: &mut Batcher<u32>) -> Vec<u32> {
@@ -191,6 +202,16 @@ mod tests {
         batcher.on_written(1);
         assert_eq!(batcher.expected_len, 1);
         assert!(batcher.max_wait <= BATCH_WAIT_MAX);
+    }
+
+    #[tokio::test]
+    async fn urgent_commands_pass_a_backlog() {
+        let (send, mut batcher) = batcher();
+        let send_urgent;
+        (send_urgent, batcher.urgent) = mpsc::channel(2);
+        (0..BATCH_MAX as u32).for_each(|n| send.try_send((n, 1)).expect("the queue has space"));
+        (1000..1002).for_each(|n| send_urgent.try_send((n, 1)).expect("the queue has space"));
+        assert_eq!(next(&mut batcher).await[..3], [1000, 1001, 0]);
     }
 
     #[tokio::test]

@@ -32,6 +32,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// An entry of the log, shared between the log, replication and the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,26 +58,33 @@ impl<'de> Deserialize<'de> for Logged {
     }
 }
 
-/// The reply to an entry; `None` for Raft's own entries.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied(pub Option<Reply>);
+/// The result of an entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Applied {
+    /// `None` for Raft's own entries.
+    pub reply: Option<Reply>,
+    /// The time that it took this master to apply it.
+    pub cost: Duration,
+}
 
 impl fmt::Display for Applied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", self.0)
+        write!(f, "{:?}", self.reply)
     }
 }
 
 impl Serialize for Applied {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        s.serialize_bytes(&common::wire::to_vec(&self.0))
+        s.serialize_bytes(&common::wire::to_vec(&self.reply))
     }
 }
 
 impl<'de> Deserialize<'de> for Applied {
     fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Applied, D::Error> {
         let bytes = serde_bytes::ByteBuf::deserialize(d)?;
-        common::wire::from_slice(&bytes).map(Applied).map_err(serde::de::Error::custom)
+        common::wire::from_slice(&bytes)
+            .map(|reply| Applied { reply, cost: Duration::ZERO })
+            .map_err(serde::de::Error::custom)
     }
 }
 

@@ -6,6 +6,7 @@ use super::image::{Image, Images};
 use super::{Applied, LogId, Membership, Snapshot, SnapshotMeta, TypeConfig};
 use common::wire::chunk_master::LogEntry;
 use common::wire::client_master::Mutation;
+use common_net::WorkTimer;
 use futures::{Stream, StreamExt};
 use master_core::{Command, LogCommand, Metadata, RULES};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -13,6 +14,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::{Mutex, RwLock};
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// The state that queries read.
 pub type SharedState = Arc<RwLock<Metadata>>;
@@ -86,6 +88,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut began = false;
         let mut answered = false;
+        let mut timer = WorkTimer::start();
         let mut last = None;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
@@ -98,7 +101,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
             self.position.applied = Some(entry.log_id);
             let applied = match entry.payload {
-                EntryPayload::Blank => Applied(None),
+                EntryPayload::Blank => Applied::default(),
                 EntryPayload::Normal(logged) => {
                     if let Command::Rules { number } = logged.0.command
                         && number > RULES
@@ -110,18 +113,19 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     }
 
                     last = Some(LogEntry { index: entry.log_id.index, salt: logged.0.salt });
+                    let since = Instant::now();
                     let mut state = self.state.write();
                     let before = frees_much_memory(&logged.0).then(|| state.clone());
-                    let applied = Applied(Some(state.apply(&logged.0)));
+                    let reply = Some(state.apply(&logged.0));
                     drop(state);
                     if let Some(before) = before {
                         drop_in_background(before);
                     }
-                    applied
+                    Applied { reply, cost: timer.work_since(since) }
                 }
                 EntryPayload::Membership(membership) => {
                     self.position.membership = Membership::new(Some(entry.log_id), membership);
-                    Applied(None)
+                    Applied::default()
                 }
             };
 

@@ -43,8 +43,7 @@ impl StateReader {
         self.leader.ensure_linearizable().await?;
         let now_ns = self.leader.log_time_ns();
         let state = self.leader.state().clone();
-        let answer = common_net::task::spawn_blocking(move || ask(&state, now_ns)).await;
-        Ok(answer.map_err(|error| Refusal::new(Code::Unavailable, error))??)
+        Ok(common_net::off_thread(move || ask(&state, now_ns)).await??)
     }
 
     /// For how long removed replicas may still serve a chunk, as far as this leader knows.

@@ -10,7 +10,7 @@ use crate::connection::stream::ReadHalf;
 use crate::{Credential, Credentials, Expected, Frame, NetError, Patience, Progress, ReadFrame, read_frame};
 use bytes::Bytes;
 use common::flow::progress::Pipeline;
-use common::limits::INLINE_BYTES_MAX;
+use common::limits::{INLINE_BYTES_MAX, QUEUE_NOTICE_MS};
 use common::round_trip::RoundTrip;
 use common::wire::client_chunk::ClientChunkReply;
 use common::wire::frame::Kind;
@@ -25,6 +25,8 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Capacity of a connection's send queue. Senders wait while it is full.
 const QUEUE_FRAMES: usize = 1024;
+/// How long a master's notice holds. The next one is due sooner.
+const QUEUE_NOTICE_TTL: Duration = Duration::from_millis(QUEUE_NOTICE_MS * 3 / 2);
 
 fn timeout_error(addr: &str, limit: Duration) -> NetError {
     NetError::Timeout { addr: addr.into(), ms: limit.as_millis() as u64 }
@@ -70,6 +72,8 @@ struct ConnState {
     last_snapshot: Arc<AtomicU64>,
     /// When data last arrived.
     last_received: Progress,
+    /// Until when a master's last notice covers all requests of the connection.
+    queued_until: Mutex<Option<Instant>>,
     /// When the connection last went from idle to having a request in flight.
     busy_since: Progress,
     /// `None` if the caller is a server, since only clients measure round trips.
@@ -101,6 +105,9 @@ impl ConnState {
             && let Ok(ClientChunkReply::Working { requests }) = wire::decode(&frame.body)
             && let Some(pending) = &mut *self.pending.lock().expect("never poisoned")
         {
+            if requests.is_empty() {
+                *self.queued_until.lock().expect("never poisoned") = Some(Instant::now() + QUEUE_NOTICE_TTL);
+            }
             requests.into_iter().for_each(|request| pending.on_notice(self.now(), request));
         }
     }
@@ -160,7 +167,7 @@ impl Conn {
 
     /// Connects to a master. `floor` limits only the time until its host accepts the connection. After that,
     /// the caller waits as long as the master would: a second attempt would only queue behind the first.
-    pub(crate) fn dial_busy_master(
+    pub fn dial_busy_master(
         addr: String,
         who: Introduction,
         floor: Duration,
@@ -220,6 +227,7 @@ impl Conn {
             last_refusal: Mutex::new(None),
             last_snapshot: who.snapshot.clone(),
             last_received,
+            queued_until: Mutex::default(),
             busy_since: Progress::default(),
             rtt: distance,
             uploads: Uploads::default(),
@@ -275,6 +283,11 @@ impl Conn {
     /// When data last arrived on the connection.
     pub fn receive_progress(&self) -> &Progress {
         &self.shared.last_received
+    }
+
+    /// If the leader has lately said that this connection waits for its turns: until when that holds.
+    pub(crate) fn queued_until(&self) -> Option<Instant> {
+        self.shared.queued_until.lock().expect("never poisoned").filter(|until| *until > Instant::now())
     }
 
     /// Number of unanswered requests.
@@ -402,13 +415,23 @@ impl Conn {
 
     /// `limit` is the timeout for a local network. A slow link may only show during the wait, so it is scaled
     /// again whenever it expires.
-    async fn receive(&self, answer: oneshot::Receiver<Frame>, limit: Duration) -> Result<Frame, NetError> {
+    async fn receive(
+        &self,
+        mut answer: oneshot::Receiver<Frame>,
+        limit: Duration,
+    ) -> Result<Frame, NetError> {
         let patience = || {
             let round_trip = self.round_trip();
             Patience { quiet: round_trip.for_transfer(limit), most: round_trip.for_backlog(limit) }
         };
-        let answer = wait_while_moving(patience, || self.shared.uploads.progress().quiet(), answer).await;
-        answer.ok_or_else(|| timeout_error(self.addr(), patience().quiet))?.map_err(|_| self.closed_error())
+        let mut done =
+            wait_while_moving(patience, || self.shared.uploads.progress().quiet(), &mut answer).await;
+        while done.is_none()
+            && let Some(until) = self.queued_until()
+        {
+            done = tokio::time::timeout_at(until.into(), &mut answer).await.ok();
+        }
+        done.ok_or_else(|| timeout_error(self.addr(), patience().quiet))?.map_err(|_| self.closed_error())
     }
 
     /// Like `answer`, but waits for as long as there is progress. `floors.most` counts only while the server has

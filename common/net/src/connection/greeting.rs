@@ -3,7 +3,9 @@
 
 use crate::connection::local_socket;
 use crate::connection::stream::{self, ReadHalf, WriteHalf};
-use crate::{Credential, Credentials, Frame, ReadFrame, TLS_FIRST_BYTE, Tls, read_frame_if, serve_handshake};
+use crate::credentials::credential::SERVER_PROTOCOL;
+use crate::tls::handshake::step_server;
+use crate::{Credential, Credentials, Frame, ReadFrame, TLS_FIRST_BYTE, Tls, read_frame_if};
 use common::frozen_text::FrozenText::NeedsCredential;
 use common::wire::frame::Kind;
 use common::wire::{self, Caller, Hello, HelloOk};
@@ -27,6 +29,12 @@ pub struct Peer {
     pub caller: Caller,
     /// `None` if the caller connected through a unix socket.
     pub addr: Option<SocketAddr>,
+}
+
+/// Whether the first bytes of a connection are a server's `ClientHello`. They prove nothing.
+pub(crate) fn claims_to_be_server(first_bytes: &[u8]) -> bool {
+    const SEARCHED_BYTES: usize = 512;
+    first_bytes.windows(SERVER_PROTOCOL.len()).take(SEARCHED_BYTES).any(|part| part == SERVER_PROTOCOL)
 }
 
 /// Reads a caller's greeting and answers it. An error closes the connection.
@@ -91,9 +99,11 @@ async fn handshake(
         received.extend_from_slice(arrived);
         let len = arrived.len();
         read.consume_raw(len);
-        let socket = read.socket().clone();
-        let hung_up = move || matches!(socket.peek(&mut [0]), Ok(0));
-        match serve_handshake(tls, received, hung_up).await {
+        let has_hung_up = match read.socket().peek(&mut [0]) {
+            Ok(len) => len == 0,
+            Err(error) => error.kind() != io::ErrorKind::WouldBlock,
+        };
+        match step_server(tls, received, has_hung_up) {
             Ok(step) => {
                 write.write_all(&step.to_send).await?;
                 if step.is_complete {

@@ -30,7 +30,11 @@ pub struct HandshakeSlot {
 impl HandshakeSlots {
     /// A pool sized for a server that allows `members` authenticated connections.
     pub fn sized_for(members: usize) -> Arc<HandshakeSlots> {
-        let capacity = members.div_ceil(MEMBERS_PER_SLOT).max(SLOTS_MIN);
+        HandshakeSlots::with_capacity(members.div_ceil(MEMBERS_PER_SLOT))
+    }
+
+    pub(crate) fn with_capacity(capacity: usize) -> Arc<HandshakeSlots> {
+        let capacity = capacity.max(SLOTS_MIN);
         Arc::new(HandshakeSlots { capacity, occupants: Mutex::default(), slot_freed: Notify::new() })
     }
 

@@ -1,44 +1,38 @@
-//! The serving side of connections: accepts them, passes requests to a handler, and writes its answers.
+//! The serving side of connections: accepts them, greets their callers, and passes them on to a handler.
 
-use crate::connection::greeting::{Peer, greet};
+use crate::connection::gate::{Gate, GateClient, Seat};
+use crate::connection::greeting::{Peer, claims_to_be_server, greet};
 use crate::connection::local_socket;
 use crate::connection::out::{FrameWriter, QueuedFrame};
+use crate::connection::requests::{IN_FLIGHT_MAX, ReplyQueue, Requests};
 use crate::connection::stream::{self, ReadHalf, WriteHalf};
 use crate::connection::untaken::{BacklogHandle, ReplyBacklogs};
-use crate::{Credentials, Frame, HandshakeSlot, HandshakeSlots, Payload, ReadFrame, read_frame_if};
+use crate::{Credentials, Frame, HandshakeSlot, HandshakeSlots, Payload};
 use common::limits::CONNS_MAX;
-use common::wire::frame::Kind;
-use common::wire::{self, Message};
-use common::{ClusterId, Code, PeerIdentity, Principal, Refusal};
+use common::wire::{self, Caller, Message};
+use common::{ClusterId, Code, PeerIdentity, Refusal};
 use futures::future::BoxFuture;
 use socket2::SockRef;
-use std::net::Shutdown;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::net::{IpAddr, Shutdown, TcpStream};
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc};
 
-/// Maximum number of unfinished requests of one connection.
-const IN_FLIGHT_MAX: usize = 1024;
 /// Maximum time for a caller to introduce itself.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time that a caller without a certificate can stay connected by TLS. Joining the cluster takes less
 /// time.
 const ANONYMOUS_CONN_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Maximum number of requests on one connection from a caller without a certificate.
-const ANONYMOUS_REQUESTS_MAX: usize = 16;
-
-/// Longest frames that members other than masters may send, in bytes.
-const MEMBER_FRAME_BYTES_MAX: usize = 512 * 1024;
+/// Other tasks run after so many connections have been accepted.
+const ACCEPTS_IN_A_ROW_MAX: usize = 16;
 
 /// An answer that is encoded when it is sent.
 pub struct Reply {
-    encode_frame: Box<dyn FnOnce(ClusterId, u64) -> Vec<u8> + Send>,
-    payload: Payload,
-    snapshot: u64,
+    pub(super) encode_frame: Box<dyn FnOnce(ClusterId, u64) -> Vec<u8> + Send>,
+    pub(super) payload: Payload,
+    pub(super) snapshot: u64,
 }
 
 impl Reply {
@@ -63,6 +57,15 @@ impl From<Code> for Reply {
 
 pub type ReplyFuture = Pin<Box<dyn Future<Output = Reply> + Send>>;
 
+/// When a client's request may begin.
+pub enum Schedule {
+    InTurn,
+    /// It keeps a lease alive, so it passes the connection's other requests.
+    Renewal,
+    /// In its turn, after this future. That is first polled when the earlier requests have begun.
+    After(BoxFuture<'static, ()>),
+}
+
 /// Handles the requests of connections.
 pub trait Handler: Send + Sync + 'static {
     /// Per-connection state of the handler.
@@ -78,18 +81,60 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Handles a request. Work done before the future first yields happens in request order.
     fn handle(&self, state: &mut Self::State, frame: Frame) -> ReplyFuture;
+
+    /// The gate at which clients take turns. This is called once.
+    fn gate(&self) -> Arc<Gate> {
+        Arc::default()
+    }
+
+    /// Looks at a client's request when it arrives. This takes no turn, so it must be quick.
+    fn schedule(&self, _state: &mut Self::State, _frame: &Frame) -> Schedule {
+        Schedule::InTurn
+    }
+
+    /// Whether clients that wait for their turns should be told to go on waiting.
+    fn is_serving(&self) -> bool {
+        true
+    }
 }
 
 /// A `Handler` with its type erased, so that the server is compiled only once.
 pub(crate) trait AnyHandler: Send + Sync {
-    /// The request handler for a new connection, which owns the connection's state.
-    fn for_connection(&self, peer: &Peer) -> Box<dyn FnMut(Frame) -> ReplyFuture + Send + '_>;
+    fn any_gate(&self) -> Arc<Gate>;
+
+    fn for_connection(&self, peer: &Peer) -> Box<dyn ConnHandler + '_>;
+}
+
+/// A handler with the state of one connection.
+pub(crate) trait ConnHandler: Send + Sync {
+    fn schedule(&self, frame: &Frame) -> Schedule;
+
+    fn handle(&self, frame: Frame) -> ReplyFuture;
+
+    fn is_serving(&self) -> bool;
 }
 
 impl<H: Handler> AnyHandler for H {
-    fn for_connection(&self, peer: &Peer) -> Box<dyn FnMut(Frame) -> ReplyFuture + Send + '_> {
-        let mut state = self.connected_as(peer);
-        Box::new(move |frame| self.handle(&mut state, frame))
+    fn any_gate(&self) -> Arc<Gate> {
+        self.gate()
+    }
+
+    fn for_connection(&self, peer: &Peer) -> Box<dyn ConnHandler + '_> {
+        Box::new((self, Mutex::new(self.connected_as(peer))))
+    }
+}
+
+impl<H: Handler> ConnHandler for (&H, Mutex<H::State>) {
+    fn schedule(&self, frame: &Frame) -> Schedule {
+        self.0.schedule(&mut self.1.lock().expect("never poisoned"), frame)
+    }
+
+    fn handle(&self, frame: Frame) -> ReplyFuture {
+        self.0.handle(&mut self.1.lock().expect("never poisoned"), frame)
+    }
+
+    fn is_serving(&self) -> bool {
+        self.0.is_serving()
     }
 }
 
@@ -134,176 +179,160 @@ pub(crate) async fn serve_up_to(
     handler: Arc<dyn AnyHandler>,
     conns: usize,
 ) {
-    if let Err(error) = crate::tune(SockRef::from(&listener)) {
+    let socket = SockRef::from(&listener);
+    // With a short backlog, the kernel would drop the connections of servers among those of a crowd.
+    if let Err(error) = socket.listen(CONNS_MAX as i32).and_then(|()| crate::tune(socket)) {
         tracing::warn!(%error, "cannot set socket options");
     }
     let here = listener.local_addr().ok().and_then(local_socket::Listener::new);
-    let limits = Limits {
+    let waiting_slots = HandshakeSlots::with_capacity(conns);
+    let server = Arc::new(Server {
+        cluster,
+        credentials,
+        gate: handler.any_gate(),
+        handler,
         handshake_slots: HandshakeSlots::sized_for(conns),
-        member_slots: Arc::new(Semaphore::new(conns)),
+        member_slots: Semaphore::new(conns),
         backlog: Arc::default(),
-    };
+    });
+    crate::task::spawn(server.gate.clone().grant_turns());
+
     loop {
-        match local_socket::accept_any(&listener, &here).await.and_then(stream::split) {
-            Ok((read, write)) => {
-                let place = limits.handshake_slots.acquire().await;
-                let credentials = credentials.clone();
-                let handler = handler.clone();
-                let limits = limits.clone();
-                crate::task::spawn(async move {
-                    serve_connection(read, write, cluster, &credentials, handler, place, &limits).await
-                });
+        for _ in 0..ACCEPTS_IN_A_ROW_MAX {
+            match local_socket::accept_any(&listener, &here).await.and_then(stream::split) {
+                Ok((read, write)) => {
+                    let place = waiting_slots.acquire().await;
+                    crate::task::spawn(server.clone().serve_connection(read, write, place));
+                }
+                Err(error) => crate::accept_failures::pause_after(error).await,
             }
-            Err(error) => crate::accept_failures::pause_after(error).await,
         }
+        tokio::task::yield_now().await;
     }
 }
 
-/// Resource limits shared by all connections of a server.
-#[derive(Clone)]
-struct Limits {
+/// What all connections of a server share.
+struct Server {
+    cluster: ClusterId,
+    credentials: Credentials,
+    handler: Arc<dyn AnyHandler>,
+    gate: Arc<Gate>,
+    /// For the callers whose handshake has begun, until they have authenticated as members.
     handshake_slots: Arc<HandshakeSlots>,
-    member_slots: Arc<Semaphore>,
+    member_slots: Semaphore,
     backlog: Arc<ReplyBacklogs>,
 }
 
-/// Sends the answers of a connection, and counts its unfinished requests.
-#[derive(Clone)]
-struct ReplyQueue {
-    cluster: ClusterId,
-    writer: Arc<FrameWriter>,
-    queue: mpsc::Sender<QueuedFrame>,
-    in_flight: Arc<Semaphore>,
-    backlog: Arc<BacklogHandle>,
+/// The address of the caller's host. `None` if that is this one.
+fn remote_host(socket: &TcpStream) -> Option<IpAddr> {
+    let host = socket.peer_addr().ok()?.ip().to_canonical();
+    let is_here = host.is_loopback() || socket.local_addr().is_ok_and(|own| own.ip().to_canonical() == host);
+    (!is_here).then_some(host)
 }
 
-impl ReplyQueue {
-    /// Sends an answer. If another one may follow at once (`more`), both are written together.
-    async fn send(&self, request: u64, reply: Reply, more: bool) {
-        let Reply { encode_frame, payload, snapshot } = reply;
-        let head = wire::with_snapshot(encode_frame(self.cluster, request), snapshot);
-        let bytes = head.len() + payload.iter().map(|part| part.len()).sum::<usize>();
-        let head = self.backlog.charge(head, bytes);
-        let alone = !more && self.in_flight.available_permits() == IN_FLIGHT_MAX - 1;
-        // If the connection is closed, the reply is discarded.
-        if let Ok(slot) = self.queue.reserve().await {
-            self.writer.put(slot, QueuedFrame { head, payload }, alone);
-        }
+impl Server {
+    /// Greets a caller, in turns. The time that it waits for the first one does not count against it.
+    async fn greet_in_turns(
+        &self,
+        read: &mut ReadHalf,
+        write: &mut WriteHalf,
+        host: Option<IpAddr>,
+    ) -> Option<(Peer, HandshakeSlot)> {
+        let first_bytes = tokio::time::timeout(HELLO_TIMEOUT, read.peek_raw()).await.ok()?.ok()?;
+        let claims_server = claims_to_be_server(first_bytes);
+        let [first_step, later_steps] = Seat::for_handshake(&self.gate, claims_server, host, read.socket());
+
+        let greeting = pin!(async {
+            let place = self.handshake_slots.acquire().await;
+            let greeted = tokio::select! {
+                biased;
+                greeted = greet(read, write, self.cluster, &self.credentials) => greeted,
+                () = place.evicted() => return None,
+            };
+            let failed =
+                |error: &_| tracing::debug!(%error, ?host, "a connection ended before or in its greeting");
+            Some((greeted.inspect_err(failed).ok()?, place))
+        });
+        let turn = first_step.turn().await;
+        tokio::time::timeout(HELLO_TIMEOUT, later_steps.finish(turn, greeting)).await.ok()?
     }
 
-    /// Tells the other side why the connection is closed.
-    async fn refuse(&self, code: Code) {
-        self.send(0, code.into(), true).await;
-    }
-}
-
-/// Serves a connection until it ends. The caller occupies the slot `place` until it has authenticated as a
-/// member.
-async fn serve_connection(
-    mut read: ReadHalf,
-    mut write: WriteHalf,
-    cluster: ClusterId,
-    credentials: &Credentials,
-    handler: Arc<dyn AnyHandler>,
-    place: HandshakeSlot,
-    limits: &Limits,
-) {
-    let greeted = tokio::select! {
-        greeted = tokio::time::timeout(HELLO_TIMEOUT, greet(&mut read, &mut write, cluster, credentials)) => greeted,
-        () = place.evicted() => return,
-    };
-    let peer = match greeted {
-        Ok(Ok(peer)) => peer,
-        Ok(Err(error)) => {
-            let from = read.socket().peer_addr().ok();
-            return tracing::debug!(%error, ?from, "a connection ended before or in its greeting");
-        }
-        Err(_late) => return,
-    };
-    let (place, _permit) = if peer.identity == PeerIdentity::Stranger {
-        (Some(place), None)
-    } else {
-        let permit = tokio::select! {
-            permit = limits.member_slots.clone().acquire_owned() => permit,
-            () = place.evicted() => return,
+    /// Serves a connection until it ends. The caller occupies the slot `waiting` until it has been greeted.
+    async fn serve_connection(
+        self: Arc<Self>,
+        mut read: ReadHalf,
+        mut write: WriteHalf,
+        waiting: HandshakeSlot,
+    ) {
+        let host = remote_host(read.socket());
+        let greeted = tokio::select! {
+            greeted = Box::pin(self.greet_in_turns(&mut read, &mut write, host)) => greeted,
+            () = waiting.evicted() => None,
         };
-        drop(place);
-        (None, permit.ok())
-    };
-    let socket = read.socket().clone();
-    let (queue, queued) = mpsc::channel(IN_FLIGHT_MAX);
-    let out = Arc::new(FrameWriter::new(write));
-    let mut writer = tokio::spawn(write_answers(out.clone(), queued));
-    let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
-    let backlog = BacklogHandle::new(&limits.backlog);
-    let answers = ReplyQueue { cluster, writer: out, queue, in_flight, backlog: backlog.clone() };
-    let served = async {
-        answer_requests(&mut read, &peer, answers, &*handler).await;
-        let _ = (&mut writer).await;
-    };
-    let anonymous_evicted = async {
-        match place {
-            Some(place) => drop(tokio::time::timeout(ANONYMOUS_CONN_TIMEOUT, place.evicted()).await),
-            None => std::future::pending().await,
-        }
-    };
-    tokio::select! {
-        biased;
-        () = served => return,
-        () = anonymous_evicted => {}
-        () = backlog.evicted() => tracing::debug!(?peer, "closed: this caller does not take its answers"),
-    }
-    writer.abort();
-    // Shut down explicitly, because pending requests still hold references to the socket.
-    let _ = socket.shutdown(Shutdown::Both);
-}
-
-/// Answers requests until the caller sends no more.
-async fn answer_requests(read: &mut ReadHalf, peer: &Peer, answers: ReplyQueue, handler: &dyn AnyHandler) {
-    let mut handle = handler.for_connection(peer);
-    let requests_max =
-        if peer.identity == PeerIdentity::Stranger { ANONYMOUS_REQUESTS_MAX } else { usize::MAX };
-    for _ in 0..requests_max {
-        answers.backlog.below_limit().await;
-        let frame = match read_frame_if(read, |kind| may_send(&peer.identity, kind)).await {
-            ReadFrame::Frame(frame) if frame.header.cluster == answers.cluster => frame,
-            ReadFrame::Frame(_) => return answers.refuse(Code::WrongCluster).await,
-            ReadFrame::Bad(code) => return answers.refuse(code).await,
-            ReadFrame::Closed => return,
+        drop(waiting);
+        let Some((peer, place)) = greeted else { return };
+        let (place, _permit) = if peer.identity == PeerIdentity::Stranger {
+            (Some(place), None)
+        } else {
+            let permit = tokio::select! {
+                biased;
+                permit = self.member_slots.acquire() => permit,
+                () = place.evicted() => return,
+            };
+            drop(place);
+            (None, permit.ok())
         };
-        let Ok(permit) = answers.in_flight.clone().acquire_owned().await else { return };
-        let request = frame.header.request;
-        let mut served = handle(frame);
-        // Most requests are answered without waiting, and need no task. If one waits, a new task continues
-        // it.
-        let begun = served.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-        match begun {
-            Poll::Ready(reply) => {
-                answers.send(request, reply, read.has_buffered()).await;
-                drop(permit);
-            }
-            Poll::Pending => {
-                let answers = answers.clone();
-                tokio::spawn(async move {
-                    answers.send(request, served.await, false).await;
-                    drop(permit);
-                });
-            }
-        }
-    }
-}
 
-/// Whether a caller may send frames of this kind. Only masters may send large kinds (up to 16 MiB), since
-/// memory for a whole frame is allocated when its header arrives.
-fn may_send(caller: &PeerIdentity, kind: Kind) -> Result<(), Code> {
-    let may = match caller {
-        PeerIdentity::Open | PeerIdentity::Member { who: Principal::Master(_), .. } => true,
-        PeerIdentity::Member { .. } => {
-            kind.body_bytes_max() + kind.payload_bytes_max() <= MEMBER_FRAME_BYTES_MAX
+        let socket = read.socket().clone();
+        let (queue, queued) = mpsc::channel(IN_FLIGHT_MAX);
+        let out = Arc::new(FrameWriter::new(write));
+        let mut writer = tokio::spawn(write_answers(out.clone(), queued));
+        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
+        let backlog = BacklogHandle::new(&self.backlog);
+        let answers =
+            ReplyQueue { cluster: self.cluster, writer: out, queue, in_flight, backlog: backlog.clone() };
+        let served = async {
+            self.answer_requests(&mut read, &peer, host, answers).await;
+            let _ = (&mut writer).await;
+        };
+        let anonymous_evicted = async {
+            match place {
+                Some(place) => drop(tokio::time::timeout(ANONYMOUS_CONN_TIMEOUT, place.evicted()).await),
+                None => std::future::pending().await,
+            }
+        };
+
+        tokio::select! {
+            biased;
+            () = served => return,
+            () = anonymous_evicted => {}
+            () = backlog.evicted() => tracing::debug!(?peer, "closed: this caller does not take its answers"),
         }
-        PeerIdentity::Stranger => matches!(kind, Kind::MasterRequest | Kind::StoreRequest),
-    };
-    if may { Ok(()) } else { Err(Code::NoRight) }
+        writer.abort();
+        // Shut down explicitly, because pending requests still hold references to the socket.
+        let _ = socket.shutdown(Shutdown::Both);
+    }
+
+    async fn answer_requests(
+        &self,
+        read: &mut ReadHalf,
+        peer: &Peer,
+        host: Option<IpAddr>,
+        answers: ReplyQueue,
+    ) {
+        let handler = self.handler.for_connection(peer);
+        let requests = Requests { peer, handler: &*handler, answers: Arc::new(answers) };
+        // The greeting has compared the role with the certificate.
+        if peer.caller != Caller::Client {
+            return requests.answer_server(read).await;
+        }
+        let who = match peer.identity {
+            PeerIdentity::Member { who, .. } => Some(who),
+            PeerIdentity::Open | PeerIdentity::Stranger => None,
+        };
+        let [renewals, others] = Seat::for_client(&self.gate, GateClient { who, host }, read.socket());
+        requests.answer_client(read, &renewals, &others).await;
+    }
 }
 
 async fn write_answers(out: Arc<FrameWriter>, mut queue: mpsc::Receiver<QueuedFrame>) {

@@ -97,13 +97,14 @@ impl BacklogHandle {
         Bytes::from_owner(ChargedReply { head, bytes, conn: self.clone() })
     }
 
-    /// Waits until at most `CONN_ANSWERS_BYTES_MAX` bytes of replies are queued.
+    /// Whether at most `CONN_ANSWERS_BYTES_MAX` bytes of replies are queued.
+    pub fn is_below_limit(&self) -> bool {
+        let backlogs = self.backlogs.0.lock().expect("never poisoned");
+        backlogs.conns.get(&self.conn_id).is_none_or(|backlog| backlog.bytes <= CONN_ANSWERS_BYTES_MAX)
+    }
+
     pub async fn below_limit(&self) {
-        let is_over_limit = || {
-            let backlogs = self.backlogs.0.lock().expect("never poisoned");
-            backlogs.conns.get(&self.conn_id).is_some_and(|backlog| backlog.bytes > CONN_ANSWERS_BYTES_MAX)
-        };
-        while is_over_limit() {
+        while !self.is_below_limit() {
             self.signals.drained.notified().await;
         }
     }

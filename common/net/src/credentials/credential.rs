@@ -165,9 +165,12 @@ impl Credential {
         let signer = signer_of(&certificate, &authorities);
         let chain = vec![certificate];
         let private = || PrivateKeyDer::from(PrivatePkcs8KeyDer::from(secret.0.clone()));
-        let calling = client_config_builder(provider, roots.clone())
+        let mut calling = client_config_builder(provider, roots.clone())
             .with_client_auth_cert(chain.clone(), private())
             .map_err(|error| format!("certificate: {error}"))?;
+        if !matches!(principal, Principal::Client(_)) {
+            calling.alpn_protocols = vec![SERVER_PROTOCOL.to_vec()];
+        }
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone())
             // `Join` comes from a host that has no certificate yet.
             .allow_unauthenticated()
@@ -332,6 +335,10 @@ pub(crate) fn member_of(
     let info = certificate.subject_public_key_info();
     Some((who, PublicKey(*info.last_chunk()?)))
 }
+
+/// Servers offer this application protocol (ALPN), so that a master can tell their handshakes from those of a
+/// crowd before it has spent time on them. Nobody selects it.
+pub(crate) const SERVER_PROTOCOL: &[u8] = b"cairn-server";
 
 /// The `ring` crypto provider, restricted to its fastest cipher and key exchange. It is not installed as the
 /// process's default, since a program that uses the client library may have its own.

@@ -9,7 +9,7 @@ use common::{Code, Refusal};
 use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::sync::Mutex;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A master that does not lead refuses at once. One that has not refused after this time either leads or is
 /// busy.
@@ -20,6 +20,10 @@ const PROBE_STAGGER: Duration = Duration::from_millis(20);
 /// pause by up to half.
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_millis(80);
+/// In a long search, the pause grows further, up to this part of its age. A crowd then leaves the masters time
+/// for an election, and finds its winner hardly later.
+const BACKOFF_AGE_DIVISOR: u32 = 16;
+const LONG_BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// If none of the present masters answers for this time, those in the caller's configuration are asked, too.
 pub(super) const TRY_CONFIGURED_AFTER: Duration = DIAL_TIMEOUT;
 
@@ -68,7 +72,7 @@ impl Masters {
         first: Option<&str>,
         request: &Request<'_>,
         patience: Patience,
-        limit: Duration,
+        limit: &(dyn Fn() -> Duration + Sync),
     ) -> Attempt {
         let mut found = self.leader.subscribe();
         let other = |leader: &Option<Conn>| {
@@ -125,9 +129,9 @@ impl Masters {
                 _ => std::future::pending().await,
             }
         };
-        match tokio::time::timeout(limit, find_leader).await {
-            Ok(asked) => asked,
-            Err(_) => {
+        match growing_timeout(limit, find_leader).await {
+            Some(asked) => asked,
+            None => {
                 // A refusal is a more useful error than a connection failure.
                 let refused = search.last_refusal.lock().expect("never poisoned").take();
                 Attempt::Retry(
@@ -146,6 +150,7 @@ impl Masters {
         after: Duration,
     ) -> Result<(Conn, Box<dyn AnyReply>), AbortReason> {
         tokio::time::sleep(after).await;
+        let began = Instant::now();
         let mut pause = BACKOFF_MIN;
         loop {
             // Ask a former member only when all current members are silent: started from an old copy of its
@@ -174,7 +179,8 @@ impl Masters {
                 }
             }
             tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-            pause = (pause * 2).min(BACKOFF_MAX);
+            pause =
+                (pause * 2).min((began.elapsed() / BACKOFF_AGE_DIVISOR).clamp(BACKOFF_MAX, LONG_BACKOFF_MAX));
         }
     }
 
@@ -257,8 +263,8 @@ impl Masters {
         Err(conn.refused(Refusal::new(Code::WrongCluster, conn.cluster())))
     }
 
-    /// Asks one master. If it answers a later request before this one, it is assumed to be the leader in the
-    /// meantime.
+    /// Asks one master. If it answers a later request before this one, or sends a notice, it is assumed to be
+    /// the leader in the meantime.
     async fn call(&self, search: &Search<'_>, conn: Conn) -> Result<(Conn, Box<dyn AnyReply>), NetError> {
         let mut call = conn
             .call_encoded(&search.request.message, 0, vec![], search.call_timeout)
@@ -268,12 +274,28 @@ impl Masters {
             // Only the order of the answers matters: a master that does not lead sends its refusal first.
             conn.status(search.call_timeout).await;
         };
+        let is_queued = || async {
+            tokio::time::sleep(ASSUME_LEADER_AFTER).await;
+            search.request.deadline.watch(&conn).is_some()
+        };
+        let seems_to_lead = async {
+            tokio::select! {
+                () = is_overtaken => {}
+                () = async { while !is_queued().await {} } => {}
+            }
+        };
         let answer = tokio::select! {
             biased;
             answer = &mut call => answer,
-            () = is_overtaken => {
+            () = seems_to_lead => {
                 self.leader.send_replace(Some(conn.clone()));
-                (&mut call).await.inspect_err(|_| self.forget_leader(&conn))
+                loop {
+                    tokio::select! {
+                        biased;
+                        answer = &mut call => break answer.inspect_err(|_| self.forget_leader(&conn)),
+                        _ = is_queued() => {}
+                    }
+                }
             }
         };
         drop(call);

@@ -1,5 +1,5 @@
-//! Server-side TLS handshakes on a thread pool. Each takes a third of a millisecond of CPU time, so a
-//! thousand clients connecting at once would stall a server that ran them on its own thread.
+//! Server-side TLS handshakes. Each takes a third of a millisecond of CPU time, so a thousand clients connecting
+//! at once would stall a server. Stores therefore run them on a thread pool, and masters in the turns of their gate.
 
 use crate::{Tls, TlsError};
 use futures::future::BoxFuture;
@@ -34,9 +34,28 @@ pub async fn serve_handshake(
     step_on_pool(tls, received, Box::new(hung_up)).await
 }
 
-fn step_on_pool(
+/// Like `serve_handshake`, on this thread.
+pub(crate) fn step_server(
     mut tls: Tls,
     mut received: Vec<u8>,
+    has_hung_up: bool,
+) -> Result<HandshakeStep, (TlsError, Vec<u8>)> {
+    if has_hung_up {
+        return Err((TlsError::Broken("the caller has hung up".into()), vec![]));
+    }
+    let mut send = vec![];
+    match tls.step_handshake(&mut received, &mut send) {
+        Ok((taken, is_complete)) => {
+            received.drain(..taken);
+            Ok(HandshakeStep { tls, to_send: send, unconsumed: received, is_complete })
+        }
+        Err(error) => Err((error, send)),
+    }
+}
+
+fn step_on_pool(
+    tls: Tls,
+    received: Vec<u8>,
     mut hung_up: Box<dyn FnMut() -> bool + Send>,
 ) -> BoxFuture<'static, Result<HandshakeStep, (TlsError, Vec<u8>)>> {
     Box::pin(async move {
@@ -44,17 +63,7 @@ fn step_on_pool(
         let permit = PERMITS.clone().acquire_owned().await.map_err(|_| broken("the process ends"))?;
         let compute = move || {
             let _permit = permit;
-            if hung_up() {
-                return Err(broken("the caller has hung up"));
-            }
-            let mut send = vec![];
-            match tls.step_handshake(&mut received, &mut send) {
-                Ok((taken, is_complete)) => {
-                    received.drain(..taken);
-                    Ok(HandshakeStep { tls, to_send: send, unconsumed: received, is_complete })
-                }
-                Err(error) => Err((error, send)),
-            }
+            step_server(tls, received, hung_up())
         };
         crate::task::spawn_blocking(compute).await.map_err(|_| broken("the process ends"))?
     })
