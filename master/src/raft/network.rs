@@ -4,7 +4,7 @@ use super::append_reply::AppendReply;
 use super::candidacy::Candidacy;
 use super::deferred_followers::{DEFERRED_ENTRIES_MAX, DEFERRED_FOR, Followers};
 use super::image::{Image, Images, IncomingImage};
-use super::peers::Peers;
+use super::peers::{ANSWER_TIMEOUT, Peers};
 use super::{Raft, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote, from_bytes, to_bytes};
 use bincode::{Decode, Encode};
 use common::Code;
@@ -64,8 +64,6 @@ impl Message for RaftReply {
 }
 
 const APPENDS_IN_FLIGHT_MAX: usize = 64;
-/// If an append is not answered within this time, the stream of appends ends.
-const APPEND_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a new commit position waits to piggyback on entries. Sent alone, it costs as much as an entry.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(5);
 /// How long a follower has to accept a part of a snapshot.
@@ -152,6 +150,8 @@ pub struct Network {
 pub struct RaftClient {
     target: u64,
     peers: Arc<Peers>,
+    /// Whether all calls are short, and take the lasting connection.
+    is_for_heartbeats: bool,
     conn: Option<Conn>,
     dial_failed_at: Option<tokio::time::Instant>,
     acknowledged: Arc<FollowerAcks>,
@@ -166,11 +166,16 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         RaftClient {
             target,
             peers: self.peers.clone(),
+            is_for_heartbeats: false,
             conn: None,
             dial_failed_at: None,
             acknowledged: self.acknowledged.clone(),
             followers: self.followers.clone(),
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &RaftNode) -> RaftClient {
+        RaftClient { is_for_heartbeats: true, ..self.new_client(target, node).await }
     }
 }
 
@@ -186,21 +191,27 @@ fn undecodable() -> RPCError<TypeConfig> {
 }
 
 impl RaftClient {
-    async fn conn(&mut self, limit: Duration) -> Result<Conn, NetError> {
-        match &self.conn {
-            Some(conn) if !conn.is_closed() && self.peers.may_use(self.target, conn) => Ok(conn.clone()),
-            _ => {
-                // Avoid a busy loop: a dead master's host refuses connections at once, and openraft backs off
-                // only in the stream of entries, which needs a connection.
-                if let Some(failed) = self.dial_failed_at {
-                    tokio::time::sleep_until(failed + REDIAL_DELAY).await;
-                }
-                let dialled = self.peers.dial(self.target, limit).await;
-                let (conn, _) =
-                    dialled.inspect_err(|_| self.dial_failed_at = Some(tokio::time::Instant::now()))?;
-                Ok(self.conn.insert(conn).clone())
-            }
+    /// Entries and snapshots have a connection of their own, so that no vote or heartbeat waits behind them.
+    async fn conn(&mut self, is_short: bool) -> Result<Conn, Arc<NetError>> {
+        if let Some(conn) = &self.conn
+            && !conn.is_closed()
+            && self.peers.may_use(self.target, conn)
+        {
+            return Ok(conn.clone());
         }
+        // Avoid a busy loop: a dead master's host refuses connections at once, and openraft backs off only in the
+        // stream of entries, which needs a connection.
+        if let Some(failed) = self.dial_failed_at {
+            tokio::time::sleep_until(failed + REDIAL_DELAY).await;
+        }
+        let conn = if is_short {
+            self.peers.link(self.target).await
+        } else {
+            let dialled = self.peers.dial_for_raft(self.target).await;
+            dialled.map(|conn| self.conn.insert(conn).clone()).map_err(Arc::new)
+        };
+        self.dial_failed_at = conn.is_err().then(tokio::time::Instant::now);
+        conn
     }
 
     async fn call<Q: Serialize, R: DeserializeOwned>(
@@ -209,7 +220,16 @@ impl RaftClient {
         request: &Q,
         limit: Duration,
     ) -> Rpc<R> {
-        let conn = self.conn(limit).await.map_err(|e| unreachable(&e))?;
+        // An offer of leadership must not be delivered late, so its connection ends with the call.
+        let conn = match call {
+            RaftCall::Transfer => {
+                self.peers.dial(self.target, limit).await.map(|(conn, _)| conn).map_err(Arc::new)
+            }
+            _ => {
+                self.conn(self.is_for_heartbeats || matches!(call, RaftCall::Vote | RaftCall::PreVote)).await
+            }
+        };
+        let conn = conn.map_err(|e| unreachable(&e))?;
         let payload = vec![to_bytes(request).into()];
         let answer = conn.call::<_, RaftReply>(&call, 0, payload, limit).await;
         let (_, frame) = answer.map_err(|e| {
@@ -280,7 +300,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
     ) -> Rpc<AppendResult<TypeConfig>> {
         let sent = SinceBoot::now();
         let reply: AppendReply =
-            self.call(RaftCall::Append, &rpc, option.soft_ttl().max(APPEND_TIMEOUT)).await?;
+            self.call(RaftCall::Append, &rpc, option.soft_ttl().max(ANSWER_TIMEOUT)).await?;
         let response = reply.into_result(rpc.prev_log_id, rpc.last_log_id()).ok_or_else(undecodable)?;
         if accepts_leader(&response) {
             self.acknowledged.record(self.target, rpc.vote.leader_id.term, sent);
@@ -291,17 +311,16 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> futures::future::BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         async move {
-            let limit = option.soft_ttl().max(Duration::from_millis(300));
             let target = self.target;
             let followers = self.followers.clone();
             followers.on_disconnected(target);
-            let conn = self.conn(limit).await.map_err(|e| unreachable(&e))?;
+            let conn = self.conn(self.is_for_heartbeats).await.map_err(|e| unreachable(&e))?;
             let peers = self.peers.clone();
             followers.on_connected(target);
 
@@ -339,10 +358,10 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                 let followers = followers.clone();
                 async move {
                     let frame = match answer {
-                        Ok(answer) => conn.answer::<RaftReply>(answer, APPEND_TIMEOUT).await,
+                        Ok(answer) => conn.answer::<RaftReply>(answer, ANSWER_TIMEOUT).await,
                         Err(e) => Err(e),
                     };
-                    let after = if frame.is_ok() { sent.elapsed() } else { APPEND_TIMEOUT };
+                    let after = if frame.is_ok() { sent.elapsed() } else { ANSWER_TIMEOUT };
                     followers.on_answered(target, after, Instant::now());
                     let (_, frame) = frame.map_err(|e| {
                         followers.on_disconnected(target);
@@ -369,7 +388,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.call(RaftCall::Vote, &Candidacy::from(rpc), option.soft_ttl()).await
+        self.call(RaftCall::Vote, &Candidacy::from(rpc), option.soft_ttl().max(ANSWER_TIMEOUT)).await
     }
 
     async fn pre_vote(
@@ -377,7 +396,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.call(RaftCall::PreVote, &Candidacy::from(rpc), option.soft_ttl()).await
+        self.call(RaftCall::PreVote, &Candidacy::from(rpc), option.soft_ttl().max(ANSWER_TIMEOUT)).await
     }
 
     async fn full_snapshot(
@@ -622,7 +641,7 @@ mod tests {
         let mut client = network.new_client(2, &node).await;
         let began = Instant::now();
         for _ in 0..4 {
-            assert!(client.conn(Duration::from_secs(1)).await.is_err(), "nobody listens");
+            assert!(client.conn(true).await.is_err(), "nobody listens");
         }
         assert!(began.elapsed() >= 3 * REDIAL_DELAY, "4 calls in {:?}", began.elapsed());
     }

@@ -4,8 +4,8 @@ use super::RaftNode;
 use common::wire::Caller;
 use common::wire::client_master::MasterIdentity;
 use common::{ClusterId, Code, PeerIdentity, Principal, Refusal};
-use common_net::{Conn, Credentials, Expected, Introduction, NetError, resolver};
-use futures::future::{Either, select_ok};
+use common_net::{Conn, Credentials, Distances, Expected, Introduction, NetError, resolver};
+use futures::future::{BoxFuture, Either, FutureExt, Shared, select_ok};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,6 +13,19 @@ use std::time::Duration;
 
 /// The address in the configuration is tried as well when the recorded one has not answered within this time.
 const FALLBACK_DIAL_DELAY: Duration = Duration::from_millis(50);
+/// The time in which a master's host must accept a connection of Raft. The master itself may be busy.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+/// The time in which a master must answer a call of Raft, or the connection is given up.
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// How long to wait for a new connection.
+#[derive(Clone, Copy)]
+enum DialLimit {
+    /// For each of its two steps.
+    Fixed(Duration),
+    /// A second attempt would only queue behind the first.
+    WhileBusy,
+}
 
 /// A connection to a master, with the identity that the master reports.
 type DialResult = Result<(Conn, MasterIdentity), NetError>;
@@ -31,7 +44,12 @@ pub struct Peers {
     using_tls: Mutex<BTreeSet<u64>>,
     /// The last connection error logged for each peer.
     dial_errors: Mutex<BTreeMap<u64, String>>,
+    /// The lasting connection to each peer, for votes and heartbeats.
+    links: Mutex<BTreeMap<u64, Link>>,
 }
+
+/// A connection that all its users wait for together.
+type Link = Shared<BoxFuture<'static, Result<Conn, Arc<NetError>>>>;
 
 impl Peers {
     pub fn new(
@@ -50,6 +68,7 @@ impl Peers {
             recorded_nodes: recorded,
             using_tls,
             dial_errors: problems,
+            links: Mutex::default(),
         }
     }
 
@@ -59,6 +78,7 @@ impl Peers {
         if recorded.get(&id) != Some(node) {
             resolver::prefetch([&node.addr]);
             recorded.insert(id, node.clone());
+            self.links.lock().remove(&id);
         }
     }
 
@@ -73,9 +93,38 @@ impl Peers {
         }
     }
 
+    /// The lasting connection to a member, so that an election needs no handshake. One that has fallen silent is
+    /// replaced, since TCP may try again only long after the network is back.
+    pub async fn link(self: &Arc<Self>, id: u64) -> Result<Conn, Arc<NetError>> {
+        let is_good = |link: &&Link| match link.peek() {
+            None => true,
+            Some(Ok(conn)) => {
+                !conn.is_closed() && conn.silent_for() < ANSWER_TIMEOUT && self.may_use(id, conn)
+            }
+            Some(Err(_)) => false,
+        };
+        let known = self.links.lock().get(&id).filter(is_good).cloned();
+        let link = known.unwrap_or_else(|| {
+            let peers = self.clone();
+            let link = async move { peers.dial_for_raft(id).await.map_err(Arc::new) }.boxed().shared();
+            self.links.lock().insert(id, link.clone());
+            link
+        });
+        link.await
+    }
+
+    /// Like `dial`, but waits for a master that is busy.
+    pub async fn dial_for_raft(&self, id: u64) -> Result<Conn, NetError> {
+        Ok(self.dial_within(id, DialLimit::WhileBusy).await?.0)
+    }
+
     /// Connects to a member at its recorded address, or else at the one in the configuration, and checks that
     /// it is this member.
     pub async fn dial(&self, id: u64, limit: Duration) -> DialResult {
+        self.dial_within(id, DialLimit::Fixed(limit)).await
+    }
+
+    async fn dial_within(&self, id: u64, limit: DialLimit) -> DialResult {
         let node = self.recorded_nodes.lock().get(&id).cloned();
         let configured = self.configured_addrs.get(&id).cloned();
         let node = node.unwrap_or_else(|| RaftNode::new(configured.clone().unwrap_or_default()));
@@ -91,7 +140,7 @@ impl Peers {
         self.record_outcome(id, first.await.map(|(found, _)| found))
     }
 
-    async fn dial_at(&self, id: u64, addr: &str, directory: Option<u128>, limit: Duration) -> DialResult {
+    async fn dial_at(&self, id: u64, addr: &str, directory: Option<u128>, limit: DialLimit) -> DialResult {
         let (conn, identity) = self.identify_within(addr, limit).await?;
         identity_mismatch(id, directory, &identity)
             .map_or(Ok((conn, identity)), |why| wrong_master(addr, why))
@@ -101,11 +150,19 @@ impl Peers {
     /// count towards `limit`.
     pub async fn identify(&self, addr: &str, limit: Duration) -> DialResult {
         resolver::wait_for_first_lookup(addr).await;
-        self.identify_within(addr, limit).await
+        self.identify_within(addr, DialLimit::Fixed(limit)).await
     }
 
-    async fn identify_within(&self, addr: &str, limit: Duration) -> DialResult {
-        let conn = Conn::dial_as(addr, &self.introduction, Expected::Master, limit).await?;
+    async fn identify_within(&self, addr: &str, limit: DialLimit) -> DialResult {
+        let who = &self.introduction;
+        let (dial, limit) = match limit {
+            DialLimit::Fixed(limit) => (Conn::dial_as(addr, who, Expected::Master, limit), limit),
+            DialLimit::WhileBusy => (
+                Conn::dial_busy_master(addr.into(), who.clone(), CONNECT_TIMEOUT, Distances::default()),
+                ANSWER_TIMEOUT,
+            ),
+        };
+        let conn = dial.await?;
         let found = conn.identify(limit).await?;
         if is_certified(conn.identity(), found.id) {
             Ok((conn, found))
