@@ -217,6 +217,15 @@ impl<'a> ChunkMut<'a> {
             .take_waiting_if(|request| matches!(request.msg, Read { .. } | Stat { .. } | Locate { .. }))
     }
 
+    /// The masters know no later epoch, so such requests would ask them without end. If the answer was only
+    /// late, their clients try again.
+    pub fn refuse_waiting_for_later_epochs(&mut self, cx: &mut Context) {
+        let known = self.epoch();
+        for request in self.activity.take_waiting_if(|request| request.epoch > known) {
+            cx.refuse(&request, Code::UnknownEpoch);
+        }
+    }
+
     pub fn refuse_waiting(&mut self, refusal: ClientChunkReply, cx: &mut Context) {
         cx.reply_all(self.take_waiting().iter().map(|request| request.reply_to), refusal);
     }

@@ -77,6 +77,7 @@ impl ReplicaMut<'_> {
         }
 
         if config.epoch == known {
+            chunk.refuse_waiting_for_later_epochs(cx);
             chunk.set_confirmed(cx.current_lease());
             let mut sealing = vec![];
             if let Some(primary) = self.primary {
