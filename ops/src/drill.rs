@@ -38,7 +38,7 @@ use disk::servers::ServerDisks;
 pub use disk::{FileSystem, LoopDisk};
 use faults::overload::{self, Bottleneck};
 use faults::sick::{self, SickFault};
-use faults::{DrillKind, FaultContext, wait_until_repaired};
+use faults::{DrillKind, FaultContext, stampede, wait_until_repaired};
 use futures::future::LocalBoxFuture;
 use load::{Load, LoadPlan, PutPattern, Report};
 pub use outcome::Outcome;
@@ -65,7 +65,7 @@ const fn drill(name: &'static str, kind: DrillKind, description: &'static str) -
 /// All drills. Those with a network of their own (`needs_network`) need root or user namespaces, `unshare`,
 /// `nsenter` and `ip`; those that filter packets also need `nft`, and `wrong-clock` needs `cc`.
 /// Those with disks of their own need root, loop devices, `mkfs.ext4` and `xfs_io`; `disk-slow` also needs
-/// the block I/O controller of control groups version 1.
+/// the block I/O controller of control groups version 1. `stampede` needs root and their `cpu` controller.
 /// `mount`, `files`, `crowd` and `write-burst`, and all drills on hard disks, need root and `/dev/fuse`.
 pub const DRILLS: &[Drill] = &[
     drill("leader-kill", DrillKind::LeaderKill, "kill -9 of the leading master"),
@@ -192,6 +192,11 @@ pub const DRILLS: &[Drill] = &[
         "write-burst",
         DrillKind::Overload(Bottleneck::Disks),
         "64 streams write at once to disks of 25 MB/s",
+    ),
+    drill(
+        "stampede",
+        DrillKind::Stampede,
+        "300 clients and 64 listings at masters with a tenth of a core; kill -9 of two, which are back after 4 s",
     ),
     drill("store-lost", DrillKind::StoreLost, "a chunkserver is killed and never comes back"),
     drill(
@@ -405,6 +410,7 @@ pub fn run<'a>(
                 DrillKind::Sick(fault) => sick::run(fault, setup, &mut outcome).await,
                 DrillKind::BusyDisks => disk_faults::busy::run(setup, &mut outcome).await,
                 DrillKind::Overload(bottleneck) => overload::run(bottleneck, setup, &mut outcome).await,
+                DrillKind::Stampede => stampede::run(setup, &mut outcome).await,
                 DrillKind::AgedCluster => aged::run(setup, &mut outcome).await,
                 DrillKind::ServerAway => away::run(setup, &mut outcome).await,
                 DrillKind::Snapshots => snapshots::run(setup, &mut outcome).await,

@@ -2,6 +2,7 @@
 
 pub(super) mod overload;
 pub(super) mod sick;
+pub(super) mod stampede;
 
 use super::coded::CodedFault;
 use super::load::Load;
@@ -44,6 +45,7 @@ pub(super) enum DrillKind {
     SlowDisk,
     BusyDisks,
     Overload(Bottleneck),
+    Stampede,
     ClientKill,
     StoreLost,
     FullDisk,
