@@ -167,7 +167,7 @@ pub const RAFT_HEARTBEAT_MS: u64 = 100;
 pub const MASTER_SILENT_MS: u64 = 3 * RAFT_HEARTBEAT_MS;
 /// The leader sends a client a notice when a request has waited for its turn for this time, in milliseconds.
 pub const QUEUE_NOTICE_AFTER_MS: u64 = 400;
-/// The leader repeats its notice to a waiting client after this time, in milliseconds.
+/// The leader repeats its notice to a waiting client no sooner than after this time, in milliseconds.
 pub const QUEUE_NOTICE_MS: u64 = 1000;
 /// Shortest election timeout, in milliseconds. A follower begins an election this long after the leader's
 /// lease (`ELECTION_MS_MAX`) has ended, so 750-900 ms after it last heard from the leader. It does not wait

@@ -402,6 +402,7 @@ impl Leader {
             answered.await.ok()
         };
         let began = Instant::now();
+        let _queued = common_net::queued();
         let done = tokio::time::timeout(QUORUM_TIMEOUT, proposed).await;
         let done = done.ok().flatten().unwrap_or_else(|| Err(self.redirect().unwrap_or(UNAVAILABLE)));
         let (reply, cost) = done?;
@@ -464,7 +465,7 @@ impl Leader {
 
         let written = async {
             let written = self.raft.client_write_many(entries, WriteOption::default()).await;
-            let mut written = written.map_err(|_| UNAVAILABLE)?;
+            let mut written = written.map_err(|_| UNAVAILABLE)?.fuse();
             for (answer, mark) in answers {
                 let done = match written.next().await {
                     Some(Ok(Ok(done))) => {

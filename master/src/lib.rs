@@ -173,7 +173,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     });
 
     let rollout = Arc::new(certificates::enable::TlsRollout::new(config.dir.clone()));
-    let delegations = Arc::new(DelegationRecaller::new(leader.clone()));
+    let delegations = Arc::new(DelegationRecaller::new(leader.clone(), master.gate.clone()));
     let rpc = Arc::new(rpc::Rpc::new(master.clone(), rollout.clone(), last_entry, delegations.clone()));
     // This is the only `set`, so it cannot fail.
     let _ = monitored.set(master.clone());

@@ -156,6 +156,10 @@ impl Handler for RequestHandler {
         state.pace.schedule(&self.0.leader, frame)
     }
 
+    fn is_listing(&self, frame: &Frame) -> bool {
+        turns::is_listing(frame)
+    }
+
     fn is_serving(&self) -> bool {
         self.0.leader.leads_majority()
     }

@@ -40,8 +40,6 @@ const EXPIRE_INODES_MAX: u32 = 512;
 const SPACE_REQUEST_TTL: Duration = Duration::from_secs(1);
 /// A file that has no name yet, and that nobody writes to, is deleted after this time.
 const UPLOAD_EXPIRY_MS: u64 = 3600 * 1000;
-/// A flood of renewals or handshakes keeps the locks of a dead client for this much longer at most.
-const RENEWALS_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of expired client certificates that are removed in one round.
 const EXPIRED_CLIENTS_MAX: usize = 64;
 
@@ -171,7 +169,7 @@ async fn add_secrets(leader: &Leader, term: u64) {
 /// Fences silent clients, and releases the locks of fenced ones. Returns whether there were any.
 async fn end_lock_holders(master: &Master, term: u64) -> bool {
     let leader = &master.leader;
-    let ending = leader.holders_to_end(master.gate.renewals_delay().min(RENEWALS_DELAY_MAX));
+    let ending = leader.holders_to_end(master.gate.renewals_delay());
     for &(holder, step) in &ending {
         // Without a majority nothing is decided, and the next round tries again.
         match step {

@@ -152,7 +152,7 @@ async fn watch_backlog(
         let written = queue.written_bytes();
         let queued = written + queue.unwritten_bytes();
         let bytes = match transport.kernel_queue().await {
-            Ok(KernelQueue { acknowledged_bytes: acknowledged, waiting_bytes }) => {
+            Ok(KernelQueue { acknowledged_bytes: acknowledged, waiting_bytes, .. }) => {
                 SentBytes { queued, delivered: written.saturating_sub(waiting_bytes), acknowledged }
             }
             // What a unix socket takes has arrived.

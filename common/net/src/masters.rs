@@ -20,7 +20,7 @@ use common::wire::frame::Kind;
 use common::wire::{self, Caller, Encoded, FromMaster, Message};
 use common::{ClusterId, Code, Refusal};
 use futures::future::BoxFuture;
-use leader_pace::Deadline;
+use leader_pace::{Deadline, SUCCESSOR_AFTER};
 use spares::Spares;
 use std::any::Any;
 use std::sync::atomic::AtomicU64;
@@ -103,6 +103,8 @@ struct Request<'a> {
     reply_kind: Kind,
     decode_reply: DecodeReply,
     deadline: Deadline,
+    /// Whether it changes nothing, and may have a deadline that a busy leader misses.
+    is_poll: bool,
 }
 
 type DecodeReply = fn(&[u8]) -> Result<Box<dyn AnyReply>, Code>;
@@ -253,6 +255,7 @@ impl Masters {
         let began = Instant::now();
         let request = Request {
             deadline: Deadline::new(began, deadline),
+            is_poll: patience == Wait::LongPoll.patience(),
             message: Encoded::new(request),
             may_send,
             reply_kind: A::KIND,
@@ -430,6 +433,9 @@ impl Masters {
             // A leader of an earlier build, which does not know the request.
             Err(NetError::Refused { refusal, .. }) if refusal.code == Code::BadBody => {
                 Attempt::Refused(refusal)
+            }
+            Err(e @ NetError::Timeout { .. }) if request.is_poll && quiet() < SUCCESSOR_AFTER => {
+                Attempt::Retry(e.to_string())
             }
             Err(e) => {
                 self.forget_leader(leader);

@@ -9,9 +9,18 @@ use std::collections::{BTreeMap, VecDeque};
 /// A party pays afterwards: what it has been charged is the cost of its next turn.
 #[derive(Debug)]
 pub struct Shares<K, T> {
-    /// The cost of a turn if less has been charged.
-    cost_min: u64,
+    prices: Prices,
     root: Party<K, T>,
+}
+
+/// The bounds of what a party pays.
+#[derive(Clone, Copy, Debug)]
+pub struct Prices {
+    /// The cost of a turn if less has been charged.
+    pub turn_min: u64,
+    /// A larger debt is paid with several turns, so that none of them waits long.
+    pub turn_max: u64,
+    pub debt_max: u64,
 }
 
 #[derive(Debug)]
@@ -33,8 +42,8 @@ impl<K, T> Default for Party<K, T> {
 }
 
 impl<K: Copy + Ord, T> Shares<K, T> {
-    pub fn new(cost_min: u64) -> Shares<K, T> {
-        Shares { cost_min, root: Party::default() }
+    pub fn new(prices: Prices) -> Shares<K, T> {
+        Shares { prices, root: Party::default() }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -60,7 +69,7 @@ impl<K: Copy + Ord, T> Shares<K, T> {
         for key in path {
             let part = party.parts.entry(*key).or_default();
             if !part.has_items() {
-                party.turns.push(*key, part.pay(self.cost_min), ());
+                party.turns.push(*key, part.pay(self.prices), ());
             }
             party = part;
         }
@@ -68,15 +77,15 @@ impl<K: Copy + Ord, T> Shares<K, T> {
     }
 
     pub fn pop(&mut self) -> Option<T> {
-        self.root.pop(self.cost_min)
+        self.root.pop(self.prices)
     }
 
-    /// Charges all parties of a path. None owes more than `debt_max`.
-    pub fn charge(&mut self, path: &[K], cost: u64, debt_max: u64) {
+    /// Charges all parties of a path.
+    pub fn charge(&mut self, path: &[K], cost: u64) {
         let mut party = &mut self.root;
         for key in path {
             let Some(part) = party.parts.get_mut(key) else { return };
-            part.unpaid = part.unpaid.saturating_add(cost).min(debt_max);
+            part.unpaid = part.unpaid.saturating_add(cost).min(self.prices.debt_max);
             party = part;
         }
     }
@@ -102,8 +111,10 @@ impl<K: Copy + Ord, T> Party<K, T> {
         self.members == 0 && !self.has_items()
     }
 
-    fn pay(&mut self, cost_min: u64) -> u64 {
-        std::mem::take(&mut self.unpaid).max(cost_min)
+    fn pay(&mut self, prices: Prices) -> u64 {
+        let paid = self.unpaid.min(prices.turn_max);
+        self.unpaid -= paid;
+        paid.max(prices.turn_min)
     }
 
     fn leave(&mut self, path: &[K]) {
@@ -116,12 +127,12 @@ impl<K: Copy + Ord, T> Party<K, T> {
         }
     }
 
-    fn pop(&mut self, cost_min: u64) -> Option<T> {
+    fn pop(&mut self, prices: Prices) -> Option<T> {
         let Some((key, ())) = self.turns.pop() else { return self.items.pop_front() };
         let part = self.parts.get_mut(&key).expect("a part with a turn has items");
-        let item = part.pop(cost_min);
+        let item = part.pop(prices);
         if part.has_items() {
-            self.turns.push(key, part.pay(cost_min), ());
+            self.turns.push(key, part.pay(prices), ());
         } else if part.is_unused() {
             self.parts.remove(&key);
         }
@@ -133,9 +144,11 @@ impl<K: Copy + Ord, T> Party<K, T> {
 mod tests {
     use super::*;
 
+    const PRICES: Prices = Prices { turn_min: 10, turn_max: 5000, debt_max: 100_000 };
+
     /// Serves connections that always have a next request of their cost. Returns what each host has used.
     fn used_by_hosts(connections: &[([u32; 2], u64)]) -> BTreeMap<u32, u64> {
-        let mut shares = Shares::new(1);
+        let mut shares = Shares::new(PRICES);
         for connection in connections {
             shares.join(&connection.0);
             shares.push(&connection.0, *connection);
@@ -144,7 +157,7 @@ mod tests {
         for _ in 0..100_000 {
             let (path, cost) = shares.pop().unwrap();
             *used.entry(path[0]).or_default() += cost;
-            shares.charge(&path, cost, u64::MAX);
+            shares.charge(&path, cost);
             shares.push(&path, (path, cost));
         }
         used
@@ -160,22 +173,22 @@ mod tests {
 
     #[test]
     fn a_modest_party_passes_those_that_owe_much_but_new_ones_starve_nobody() {
-        let mut shares = Shares::new(10);
+        let mut shares = Shares::new(PRICES);
         for greedy in 0..100 {
             shares.join(&[greedy]);
-            shares.charge(&[greedy], 2000, 1000);
+            shares.charge(&[greedy], 1_000_000);
             shares.push(&[greedy], greedy);
         }
-        let passing = (100..1000).take_while(|newcomer| {
+        let passing = (100..10_000).take_while(|newcomer| {
             shares.push(&[*newcomer], *newcomer);
             shares.pop() == Some(*newcomer)
         });
-        assert_eq!(passing.count(), 99);
+        assert_eq!(passing.count(), 499);
     }
 
     #[test]
     fn a_party_is_forgotten_with_its_last_member_and_item() {
-        let mut shares = Shares::new(1);
+        let mut shares = Shares::new(PRICES);
         for path in [[1, 1], [1, 2]] {
             shares.join(&path);
         }

@@ -5,6 +5,7 @@ use crate::leader::Leader;
 use common::wire::client_master::MasterReply;
 use common::wire::delegation::{DelegationReply, DirectoryRecalls};
 use common::{ClientId, Code};
+use common_net::Gate;
 use master_core::leader::{DelegationLeases, PollOutcome};
 use master_core::{Command, DelegationConflict};
 use parking_lot::Mutex;
@@ -20,6 +21,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Recalls and revokes directory delegations on the leader.
 pub struct DelegationRecaller {
     leader: Arc<Leader>,
+    gate: Arc<Gate>,
     leases: Mutex<DelegationLeases>,
     /// Wakes the clients that long-poll for recalls.
     recalled: Notify,
@@ -28,9 +30,9 @@ pub struct DelegationRecaller {
 }
 
 impl DelegationRecaller {
-    pub fn new(leader: Arc<Leader>) -> DelegationRecaller {
+    pub fn new(leader: Arc<Leader>, gate: Arc<Gate>) -> DelegationRecaller {
         let (leases, recalled, returned) = Default::default();
-        DelegationRecaller { leader, leases, recalled, returned }
+        DelegationRecaller { leader, gate, leases, recalled, returned }
     }
 
     /// The leases of clients with delegations. Those from an earlier term are forgotten when this master
@@ -83,7 +85,8 @@ impl DelegationRecaller {
         let term = self.leader.begin_term_if_new()?;
         let began = now.checked_sub(self.leader.led_for()).unwrap_or(now);
         let leases = self.leases();
-        let is_over = leases.is_expired(holder, self.leader.time_of(now), self.leader.time_of(began));
+        let is_over_at = |at| leases.is_expired(holder, self.leader.time_of(at), self.leader.time_of(began));
+        let is_over = is_over_at(now) && now.checked_sub(self.gate.renewals_delay()).is_some_and(is_over_at);
         (is_over && leases.term() == term).then_some(term)
     }
 

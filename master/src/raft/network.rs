@@ -10,7 +10,7 @@ use bincode::{Decode, Encode};
 use common::Code;
 use common::wire::Message;
 use common::wire::frame::Kind;
-use common_net::{Conn, Frame, NetError, Reply, ReplyFuture};
+use common_net::{Conn, Frame, NetError, Reply, ReplyFuture, accept_failures};
 use futures::stream::{BoxStream, StreamExt};
 use futures::{FutureExt, Stream};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -220,14 +220,14 @@ impl RaftClient {
         request: &Q,
         limit: Duration,
     ) -> Rpc<R> {
-        // An offer of leadership must not be delivered late, so its connection ends with the call.
         let conn = match call {
+            // An offer of leadership must not be delivered late, so its connection ends with the call.
             RaftCall::Transfer => {
                 self.peers.dial(self.target, limit).await.map(|(conn, _)| conn).map_err(Arc::new)
             }
-            _ => {
-                self.conn(self.is_for_heartbeats || matches!(call, RaftCall::Vote | RaftCall::PreVote)).await
-            }
+            // A master without descriptors would lead for nobody new. It cannot make a connection either.
+            RaftCall::Vote | RaftCall::PreVote => self.conn(accept_failures::short_for().is_none()).await,
+            _ => self.conn(self.is_for_heartbeats).await,
         };
         let conn = conn.map_err(|e| unreachable(&e))?;
         let payload = vec![to_bytes(request).into()];

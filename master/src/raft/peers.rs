@@ -158,7 +158,13 @@ impl Peers {
         let (dial, limit) = match limit {
             DialLimit::Fixed(limit) => (Conn::dial_as(addr, who, Expected::Master, limit), limit),
             DialLimit::WhileBusy => (
-                Conn::dial_busy_master(addr.into(), who.clone(), CONNECT_TIMEOUT, Distances::default()),
+                Conn::dial_busy_master(
+                    addr.into(),
+                    who.clone(),
+                    CONNECT_TIMEOUT,
+                    Duration::ZERO,
+                    Distances::default(),
+                ),
                 ANSWER_TIMEOUT,
             ),
         };

@@ -53,3 +53,19 @@ fn needs_leader(frame: &Frame) -> bool {
     let is_own = |request| describe(&request).needed_right == Need::Certificate;
     frame.body.len() > OWN_REQUEST_BYTES_MAX || !wire::decode::<MasterRequest>(&frame.body).is_ok_and(is_own)
 }
+
+/// Whether a request is for a page of a directory, also within another one.
+pub(super) fn is_listing(frame: &Frame) -> bool {
+    use MasterRequest::{List, ListObjects, ListObjectsPlus, ListPlus};
+    const LISTING_BYTES_MAX: usize = 8192;
+    let decode = |bytes: &[u8]| wire::decode::<MasterRequest>(bytes).ok();
+    if frame.header.kind != Kind::MasterRequest || frame.body.len() > LISTING_BYTES_MAX {
+        return false;
+    }
+    let request = match decode(&frame.body) {
+        Some(MasterRequest::Cached(cached)) => decode(&cached.request),
+        Some(MasterRequest::As { request, .. }) => decode(&request),
+        request => request,
+    };
+    matches!(request, Some(List { .. } | ListPlus { .. } | ListObjects(_) | ListObjectsPlus(_)))
+}

@@ -77,9 +77,9 @@ pub async fn watch_resources(leader: Arc<Leader>, disk_space: Arc<DiskSpace>) {
 
 /// A reason to hand over, and how long it has lasted.
 ///
-/// Offers and votes travel on new connections. So a leader without descriptors cannot deliver its offer: its
-/// heartbeats end, and the others hold an election. It cannot win that or a later one, but it cannot vote
-/// either. If the others are no majority, it therefore stays, and serves the callers that it has.
+/// A master without descriptors needs new connections for offers and votes. So it cannot deliver its offer: its
+/// heartbeats end, and the others hold an election. It cannot win that or a later one, and may be unable to vote
+/// in them. If the others are no majority, it therefore stays, and serves the callers that it has.
 fn shortage(leader: &Leader, disk_space: &DiskSpace) -> Option<(&'static str, Duration)> {
     let Some(short_for) = common_net::accept_failures::short_for() else {
         return disk_space.low_for().map(|low_for| ("the disk is full", low_for));

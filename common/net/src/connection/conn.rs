@@ -25,8 +25,9 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Capacity of a connection's send queue. Senders wait while it is full.
 const QUEUE_FRAMES: usize = 1024;
-/// How long a master's notice holds. The next one is due sooner.
-const QUEUE_NOTICE_TTL: Duration = Duration::from_millis(QUEUE_NOTICE_MS * 3 / 2);
+/// A master's notice holds for the interval that it names, up to a limit, and for a margin.
+const NOTICE_INTERVAL_MAX: Duration = Duration::from_secs(20);
+const NOTICE_MARGIN: Duration = Duration::from_millis(QUEUE_NOTICE_MS);
 
 fn timeout_error(addr: &str, limit: Duration) -> NetError {
     NetError::Timeout { addr: addr.into(), ms: limit.as_millis() as u64 }
@@ -106,7 +107,9 @@ impl ConnState {
             && let Some(pending) = &mut *self.pending.lock().expect("never poisoned")
         {
             if requests.is_empty() {
-                *self.queued_until.lock().expect("never poisoned") = Some(Instant::now() + QUEUE_NOTICE_TTL);
+                let interval = Duration::from_millis(frame.header.epoch).min(NOTICE_INTERVAL_MAX);
+                let mut until = self.queued_until.lock().expect("never poisoned");
+                *until = (*until).max(Some(Instant::now() + interval + NOTICE_MARGIN));
             }
             requests.into_iter().for_each(|request| pending.on_notice(self.now(), request));
         }
@@ -166,18 +169,24 @@ impl Conn {
     }
 
     /// Connects to a master. `floor` limits only the time until its host accepts the connection. After that,
-    /// the caller waits as long as the master would: a second attempt would only queue behind the first.
+    /// the caller waits as long as the master would, or for `patience`: a second attempt would only queue behind
+    /// the first.
     pub fn dial_busy_master(
         addr: String,
         who: Introduction,
         floor: Duration,
+        patience: Duration,
         distances: Distances,
     ) -> BoxFuture<'static, Result<Conn, NetError>> {
         Box::pin(async move {
             let watch =
                 if who.caller == Caller::Client { distances.stopwatch(&addr) } else { DialTimer::default() };
             let limit = |watch: &DialTimer| {
-                distances.to(&addr).for_reply(if watch.is_connected() { HELLO_TIMEOUT } else { floor })
+                distances.to(&addr).for_reply(if watch.is_connected() {
+                    HELLO_TIMEOUT.max(patience)
+                } else {
+                    floor
+                })
             };
             Conn::dial_within(&addr, &who, Expected::Master, watch, &limit).await
         })

@@ -7,12 +7,12 @@ mod timer;
 mod waits;
 
 pub(crate) use seat::{Seat, Turn};
-pub use seat::{charge, off_thread};
+pub use seat::{charge, off_thread, queued};
 pub use timer::WorkTimer;
 pub(crate) use waits::Wait;
 
 use common::Principal;
-use common::flow::shares::Shares;
+use common::flow::shares::{Prices, Shares};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -21,12 +21,13 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 
 /// The work for clients between two polls of the sockets. A step that takes longer is not interrupted.
 const SLICE: Duration = Duration::from_millis(1);
-/// What a turn costs at least, so that steps without work are not free.
-const TURN_COST_MIN: Duration = Duration::from_micros(5);
-/// After a long query on another thread, a client waits until the others have used this much at most.
-const DEBT_MAX: Duration = Duration::from_millis(250);
+/// In nanoseconds. Steps without work are not free. After a long query on another thread, a client pays with
+/// many turns.
+const PRICES: Prices = Prices { turn_min: 5_000, turn_max: 5_000_000, debt_max: 250_000_000 };
 /// The slow queries of one client that run on other threads at once.
 const THREADS_PER_CLIENT: usize = 2;
+/// A flood of renewals or handshakes keeps the leases of a dead client for this much longer at most.
+const RENEWALS_DELAY_MAX: Duration = Duration::from_secs(5);
 /// A report names at most this many clients.
 const REPORTED_CLIENTS_MAX: usize = 4096;
 
@@ -94,23 +95,22 @@ struct State {
     spent: Duration,
     timer: WorkTimer,
     last_connection: u64,
+    /// The connections whose last notice still holds.
+    noticed: u32,
     threads: BTreeMap<GateClient, Weak<Semaphore>>,
     longest_wait: Duration,
     used: BTreeMap<GateClient, Duration>,
 }
 
-fn nanos(time: Duration) -> u64 {
-    time.as_nanos().try_into().unwrap_or(u64::MAX)
-}
-
 impl Default for Gate {
     fn default() -> Gate {
         let state = State {
-            shares: Shares::new(nanos(TURN_COST_MIN)),
+            shares: Shares::new(PRICES),
             is_contended: false,
             spent: Duration::ZERO,
             timer: WorkTimer::start(),
             last_connection: 0,
+            noticed: 0,
             threads: BTreeMap::new(),
             longest_wait: Duration::ZERO,
             used: BTreeMap::new(),
@@ -158,7 +158,11 @@ impl Gate {
     pub fn renewals_delay(&self) -> Duration {
         let state = self.state();
         let oldest = [Lane::Renewals, Lane::Handshakes].map(|lane| state.waiting_since(lane));
-        oldest.into_iter().flatten().min().map_or(Duration::ZERO, |since| since.elapsed())
+        oldest
+            .into_iter()
+            .flatten()
+            .min()
+            .map_or(Duration::ZERO, |since| since.elapsed().min(RENEWALS_DELAY_MAX))
     }
 }
 
@@ -188,7 +192,7 @@ impl State {
     /// Time that nobody else has wanted is free.
     fn charge(&mut self, path: &Path, client: Option<GateClient>, cost: Duration) {
         if self.is_contended {
-            self.shares.charge(path, nanos(cost), nanos(DEBT_MAX));
+            self.shares.charge(path, cost.as_nanos() as u64);
         }
         let Some(client) = client else { return };
         if self.used.len() < REPORTED_CLIENTS_MAX || self.used.contains_key(&client) {

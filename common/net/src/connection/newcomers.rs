@@ -74,7 +74,9 @@ impl HandshakeSlot {
 impl Drop for HandshakeSlot {
     fn drop(&mut self) {
         let mut occupants = self.pool.occupants.lock().expect("never poisoned");
-        occupants.retain(|(_, evict)| !Arc::ptr_eq(evict, &self.evict));
+        if let Some(own) = occupants.iter().position(|(_, evict)| Arc::ptr_eq(evict, &self.evict)) {
+            occupants.remove(own);
+        }
         self.pool.slot_freed.notify_one();
     }
 }

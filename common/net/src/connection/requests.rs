@@ -8,12 +8,12 @@ use crate::connection::serve::{ConnHandler, Reply, Schedule};
 use crate::connection::stream::ReadHalf;
 use crate::connection::untaken::BacklogHandle;
 use crate::{Frame, ReadFrame, read_frame_if};
-use common::limits::{QUEUE_NOTICE_AFTER_MS, QUEUE_NOTICE_MS};
+use common::limits::QUEUE_NOTICE_AFTER_MS;
 use common::wire;
 use common::wire::client_chunk::ClientChunkReply;
 use common::wire::frame::Kind;
 use common::{ClusterId, Code, PeerIdentity, Principal};
-use futures::future::{BoxFuture, join};
+use futures::future::{BoxFuture, join3};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -23,14 +23,19 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc};
 /// Maximum number of unfinished requests of one connection.
 pub(super) const IN_FLIGHT_MAX: usize = 1024;
 /// A connection is not read while this much of its requests waits. Until then, its renewals pass them.
-const QUEUED_BYTES_MAX: usize = 4 << 20;
+const QUEUED_BYTES_MAX: usize = 1 << 20;
+/// What a waiting request takes beside its frame.
+const QUEUE_ENTRY_BYTES: usize = 192;
 /// Maximum number of requests on one connection from a caller without a certificate.
 const ANONYMOUS_REQUESTS_MAX: usize = 16;
 /// Longest frames that members other than masters may send, in bytes.
 const MEMBER_FRAME_BYTES_MAX: usize = 512 * 1024;
-/// A request that has waited this long begins only if its caller is still there. The change of a dead process
+/// A request that has waited this long begins only if its caller has not hung up. The change of a dead process
 /// could undo later ones, and a crowd that has given up would cost as much as one that waits.
 const HANG_UP_CHECK_AFTER: Duration = Duration::from_millis(2);
+/// A dead machine does not hang up. After this silence, it has to acknowledge a notice before its request begins.
+const HOST_SILENT_MAX: Duration = Duration::from_millis(1000);
+const HOST_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Sends the answers of a connection, and counts its unfinished requests.
 pub(super) struct ReplyQueue {
@@ -42,13 +47,21 @@ pub(super) struct ReplyQueue {
 }
 
 impl ReplyQueue {
+    /// Says that the connection's requests wait, and that the next notice follows within this time.
+    async fn send_notice(&self, interval: Duration) {
+        let notice = ClientChunkReply::Working { requests: vec![] };
+        let encode_frame =
+            Box::new(move |cluster, _| wire::frame(cluster, 0, interval.as_millis() as u64, &notice, 0));
+        self.send(0, Reply { encode_frame, payload: vec![], snapshot: 0 }, false).await;
+    }
+
     /// Sends an answer. If another one may follow at once (`more`), both are written together.
     async fn send(&self, request: u64, reply: Reply, more: bool) {
         let Reply { encode_frame, payload, snapshot } = reply;
         let head = wire::with_snapshot(encode_frame(self.cluster, request), snapshot);
         let bytes = head.len() + payload.iter().map(|part| part.len()).sum::<usize>();
         let head = self.backlog.charge(head, bytes);
-        let alone = !more && self.in_flight.available_permits() == IN_FLIGHT_MAX - 1;
+        let alone = !more && self.in_flight.available_permits() >= IN_FLIGHT_MAX - 1;
         // If the connection is closed, the reply is discarded.
         if let Ok(slot) = self.queue.reserve().await {
             self.writer.put(slot, QueuedFrame { head, payload }, alone);
@@ -56,10 +69,8 @@ impl ReplyQueue {
     }
 }
 
-/// A request that has been read, and counts as unfinished.
 struct Received {
     frame: Frame,
-    in_flight: OwnedSemaphorePermit,
     /// Whether the next one has arrived, too.
     has_successor: bool,
 }
@@ -85,16 +96,21 @@ impl Requests<'_> {
         loop {
             self.answers.backlog.below_limit().await;
             let Some(request) = self.receive(read).await else { return };
-            self.begin(request, None).await;
+            self.begin(request, self.count_in_flight().await, None).await;
         }
     }
 
-    /// Answers a client until it sends no more. Its requests begin in their order, except for renewals.
+    /// Answers a client until it sends no more. Renewals pass its other requests. Listings keep their order, and
+    /// so does the rest, but they take turns with each other: others may be waiting for this client's changes.
     pub async fn answer_client(&self, read: &mut ReadHalf, renewals: &Arc<Seat>, seat: &Arc<Seat>) {
         let room = Semaphore::new(QUEUED_BYTES_MAX);
-        let (queue, queued) = mpsc::unbounded_channel();
-        let served =
-            join(self.read_requests(read, renewals, seat, &room, queue), self.begin_queued(seat, queued));
+        let (others, queued_others) = mpsc::unbounded_channel();
+        let (listings, queued_listings) = mpsc::unbounded_channel();
+        let served = join3(
+            self.read_requests(read, renewals, seat, &room, [others, listings]),
+            self.begin_queued(seat, queued_others),
+            self.begin_queued(seat, queued_listings),
+        );
         tokio::select! {
             biased;
             _ = served => {}
@@ -108,14 +124,15 @@ impl Requests<'_> {
         renewals: &Arc<Seat>,
         seat: &Arc<Seat>,
         room: &'a Semaphore,
-        queue: mpsc::UnboundedSender<Queued<'a>>,
+        queues: [mpsc::UnboundedSender<Queued<'a>>; 2],
     ) {
         let is_stranger = self.peer.identity == PeerIdentity::Stranger;
         for _ in 0..if is_stranger { ANONYMOUS_REQUESTS_MAX } else { usize::MAX } {
             let Some(request) = self.receive(read).await else { return };
             let hold = match self.handler.schedule(&request.frame) {
                 Schedule::Renewal => {
-                    self.begin_in(renewals.turn().await, request).await;
+                    let in_flight = self.count_in_flight().await;
+                    self.begin_in(renewals.turn().await, request, in_flight).await;
                     continue;
                 }
                 Schedule::InTurn => None,
@@ -126,13 +143,15 @@ impl Requests<'_> {
             if is_next
                 && self.answers.backlog.is_below_limit()
                 && let Some(turn) = seat.try_turn()
+                && let Ok(in_flight) = self.answers.in_flight.clone().try_acquire_owned()
             {
-                self.begin_in(turn, request).await;
+                self.begin_in(turn, request, in_flight).await;
                 continue;
             }
 
-            let bytes = (request.frame.body.len() + request.frame.payload.len()).clamp(1, QUEUED_BYTES_MAX);
-            let Ok(_bytes) = room.acquire_many(bytes as u32).await else { return };
+            let bytes = request.frame.body.len() + request.frame.payload.len() + QUEUE_ENTRY_BYTES;
+            let Ok(_bytes) = room.acquire_many(bytes.min(QUEUED_BYTES_MAX) as u32).await else { return };
+            let queue = &queues[usize::from(self.handler.is_listing(&request.frame))];
             let _wait = seat.waits().begin();
             if queue.send(Queued { request, hold, since: Instant::now(), _bytes, _wait }).is_err() {
                 return;
@@ -141,37 +160,62 @@ impl Requests<'_> {
     }
 
     async fn begin_queued(&self, seat: &Arc<Seat>, mut queued: mpsc::UnboundedReceiver<Queued<'_>>) {
-        while let Some(Queued { request, hold, since, _bytes, _wait }) = queued.recv().await {
+        while let Some(Queued { mut request, hold, since, _bytes, _wait }) = queued.recv().await {
             if let Some(hold) = hold {
                 hold.await;
             }
             self.answers.backlog.below_limit().await;
-            let turn = seat.turn().await;
-            if since.elapsed() >= HANG_UP_CHECK_AFTER && seat.has_hung_up() {
+            let in_flight = self.count_in_flight().await;
+            let mut turn = seat.turn().await;
+
+            let waited = since.elapsed();
+            if waited >= HANG_UP_CHECK_AFTER && seat.has_hung_up() {
                 return;
             }
-            self.begin_in(turn, request).await;
+            if waited >= HOST_SILENT_MAX && seat.host_silence() >= HOST_SILENT_MAX {
+                drop(turn);
+                if !Box::pin(self.is_host_alive(seat)).await {
+                    return;
+                }
+                turn = seat.turn_at_once();
+            }
+            request.has_successor = !queued.is_empty();
+            self.begin_in(turn, request, in_flight).await;
         }
+    }
+
+    /// Waits until the caller's host answers, or the kernel gives the connection up.
+    async fn is_host_alive(&self, seat: &Seat) -> bool {
+        self.answers.send_notice(Duration::ZERO).await;
+        while seat.host_silence() >= HOST_SILENT_MAX && !seat.has_hung_up() {
+            tokio::time::sleep(HOST_CHECK_INTERVAL).await;
+        }
+        !seat.has_hung_up()
     }
 
     /// Tells the client that it waits for others, so that it neither gives up nor looks for another server.
     async fn send_notices(&self, seat: &Seat) {
         loop {
             seat.waits().until_older_than(Duration::from_millis(QUEUE_NOTICE_AFTER_MS)).await;
-            if self.handler.is_serving() {
-                let notice = ClientChunkReply::Working { requests: vec![] };
-                self.answers.send(0, Reply::new(notice, vec![]), false).await;
+            if !self.handler.is_serving() {
+                tokio::time::sleep(Duration::from_millis(QUEUE_NOTICE_AFTER_MS)).await;
+                continue;
             }
-            tokio::time::sleep(Duration::from_millis(QUEUE_NOTICE_MS)).await;
+            let noticed = seat.notice();
+            self.answers.send_notice(noticed.interval).await;
+            tokio::time::sleep(noticed.interval).await;
         }
+    }
+
+    async fn count_in_flight(&self) -> OwnedSemaphorePermit {
+        self.answers.in_flight.clone().acquire_owned().await.expect("it is never closed")
     }
 
     /// `None` at the end of the connection. If the caller is at fault, it is told why.
     async fn receive(&self, read: &mut ReadHalf) -> Option<Received> {
         let code = match read_frame_if(read, |kind| may_send(&self.peer.identity, kind)).await {
             ReadFrame::Frame(frame) if frame.header.cluster == self.answers.cluster => {
-                let in_flight = self.answers.in_flight.clone().acquire_owned().await.ok()?;
-                return Some(Received { frame, in_flight, has_successor: read.has_buffered() });
+                return Some(Received { frame, has_successor: read.has_buffered() });
             }
             ReadFrame::Frame(_) => Code::WrongCluster,
             ReadFrame::Bad(code) => code,
@@ -181,16 +225,16 @@ impl Requests<'_> {
         None
     }
 
-    async fn begin_in(&self, turn: Turn<'_>, request: Received) {
-        let mut begun = pin!(self.begin(request, Some(turn.seat())));
+    async fn begin_in(&self, turn: Turn<'_>, request: Received, in_flight: OwnedSemaphorePermit) {
+        let mut begun = pin!(self.begin(request, in_flight, Some(turn.seat())));
         if turn.step(begun.as_mut()).await.is_pending() {
             begun.await;
         }
     }
 
     /// Most requests are answered without waiting, and need no task. If one waits, a new task continues it.
-    async fn begin(&self, request: Received, seat: Option<&Arc<Seat>>) {
-        let Received { frame, in_flight, has_successor } = request;
+    async fn begin(&self, request: Received, in_flight: OwnedSemaphorePermit, seat: Option<&Arc<Seat>>) {
+        let Received { frame, has_successor } = request;
         let number = frame.header.request;
         let mut served = self.handler.handle(frame);
         let begun = served.as_mut().poll(&mut Context::from_waker(Waker::noop()));

@@ -92,6 +92,11 @@ pub trait Handler: Send + Sync + 'static {
         Schedule::InTurn
     }
 
+    /// Whether a client's request that has to wait takes long, and may be passed by its later ones.
+    fn is_listing(&self, _frame: &Frame) -> bool {
+        false
+    }
+
     /// Whether clients that wait for their turns should be told to go on waiting.
     fn is_serving(&self) -> bool {
         true
@@ -110,6 +115,8 @@ pub(crate) trait ConnHandler: Send + Sync {
     fn schedule(&self, frame: &Frame) -> Schedule;
 
     fn handle(&self, frame: Frame) -> ReplyFuture;
+
+    fn is_listing(&self, frame: &Frame) -> bool;
 
     fn is_serving(&self) -> bool;
 }
@@ -131,6 +138,10 @@ impl<H: Handler> ConnHandler for (&H, Mutex<H::State>) {
 
     fn handle(&self, frame: Frame) -> ReplyFuture {
         self.0.handle(&mut self.1.lock().expect("never poisoned"), frame)
+    }
+
+    fn is_listing(&self, frame: &Frame) -> bool {
+        self.0.is_listing(frame)
     }
 
     fn is_serving(&self) -> bool {
@@ -199,7 +210,7 @@ pub(crate) async fn serve_up_to(
 
     loop {
         for _ in 0..ACCEPTS_IN_A_ROW_MAX {
-            match local_socket::accept_any(&listener, &here).await.and_then(stream::split) {
+            match local_socket::accept_any(&listener, &here).await.and_then(stream::split_accepted) {
                 Ok((read, write)) => {
                     let place = waiting_slots.acquire().await;
                     crate::task::spawn(server.clone().serve_connection(read, write, place));

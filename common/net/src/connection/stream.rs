@@ -42,6 +42,16 @@ fn register(stream: Arc<TcpStream>, what: Interest) -> io::Result<AsyncFd<Arc<Tc
 }
 
 pub(crate) fn split(stream: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
+    split_with_buffer(stream, BUFFER_BYTES)
+}
+
+/// Like `split`, for a server. Requests are short, and to clear a large buffer would take most of the time for
+/// which a crowd's connections keep those of servers waiting in the backlog.
+pub(crate) fn split_accepted(stream: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
+    split_with_buffer(stream, 4096)
+}
+
+fn split_with_buffer(stream: TcpStream, buffer_bytes: usize) -> io::Result<(ReadHalf, WriteHalf)> {
     stream.set_nonblocking(true)?;
     let stream = Arc::new(stream);
     let socket = Socket {
@@ -49,7 +59,7 @@ pub(crate) fn split(stream: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
         last_received: None,
         downloads: None,
     };
-    let socket = BufReader::with_capacity(BUFFER_BYTES, socket);
+    let socket = BufReader::with_capacity(buffer_bytes, socket);
     Ok((ReadHalf { socket, tls: None }, WriteHalf { stream, writable: None, tls: None }))
 }
 

@@ -61,7 +61,7 @@ impl Backlogs {
         backlog.bytes -= bytes;
         backlog.last_read_at = Instant::now();
         self.bytes -= bytes;
-        backlog.signals.drained.notify_one();
+        backlog.signals.drained.notify_waiters();
     }
 
     fn evict(&mut self, number: u64) {
@@ -105,7 +105,10 @@ impl BacklogHandle {
 
     pub async fn below_limit(&self) {
         while !self.is_below_limit() {
-            self.signals.drained.notified().await;
+            let drained = self.signals.drained.notified();
+            if !self.is_below_limit() {
+                drained.await;
+            }
         }
     }
 

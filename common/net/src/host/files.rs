@@ -2,7 +2,8 @@
 
 use rustix::process::{Resource, getrlimit};
 
-/// At most one in this many file descriptors is a connection. A log fails if it cannot open its next file.
+/// At most one in this many file descriptors is a connection, and at a master as many wait for their handshake. A
+/// log fails if it cannot open its next file.
 const FILES_PER_CONN: u64 = 4;
 
 /// How many files this process may have open.

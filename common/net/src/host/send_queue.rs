@@ -4,10 +4,13 @@
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
+use std::time::Duration;
 
 /// The position of `tcpi_bytes_acked` in Linux's `struct tcp_info`, in words of 8 bytes. The C libraries'
 /// copies of that struct end before it.
 const BYTES_ACKED_WORD: usize = 15;
+/// The word whose first four bytes are `tcpi_last_ack_recv`, in milliseconds.
+const LAST_ACK_WORD: usize = 7;
 
 #[derive(Clone, Copy, Debug)]
 pub struct KernelQueue {
@@ -15,6 +18,8 @@ pub struct KernelQueue {
     pub acknowledged_bytes: u64,
     /// What was written to the socket, and is not acknowledged yet.
     pub waiting_bytes: u64,
+    /// The time since the other host has sent a packet with an acknowledgement.
+    pub silence: Duration,
 }
 
 impl KernelQueue {
@@ -34,6 +39,8 @@ impl KernelQueue {
         if has_failed {
             return Err(io::Error::last_os_error());
         }
-        Ok(KernelQueue { acknowledged_bytes: info[BYTES_ACKED_WORD], waiting_bytes: waiting as u64 })
+        let [a, b, c, d, ..] = info[LAST_ACK_WORD].to_ne_bytes();
+        let silence = Duration::from_millis(u32::from_ne_bytes([a, b, c, d]).into());
+        Ok(KernelQueue { acknowledged_bytes: info[BYTES_ACKED_WORD], waiting_bytes: waiting as u64, silence })
     }
 }

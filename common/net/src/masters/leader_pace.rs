@@ -32,6 +32,10 @@ impl Deadline {
         Deadline { began, first, queued_until: Mutex::default() }
     }
 
+    pub fn age(&self) -> Duration {
+        self.began.elapsed()
+    }
+
     pub fn get(&self) -> Instant {
         let queued_until = *self.queued_until.lock().expect("never poisoned");
         let queued = queued_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(self.began));

@@ -24,6 +24,10 @@ const BACKOFF_MAX: Duration = Duration::from_millis(80);
 /// for an election, and finds its winner hardly later.
 const BACKOFF_AGE_DIVISOR: u32 = 16;
 const LONG_BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// After an outage, all callers need handshakes at once. So one may take this many times as long as its request
+/// has waited already, up to a limit.
+const HANDSHAKE_AGE_FACTOR: u32 = 8;
+const HANDSHAKE_PATIENCE_MAX: Duration = Duration::from_secs(20);
 /// If none of the present masters answers for this time, those in the caller's configuration are asked, too.
 pub(super) const TRY_CONFIGURED_AFTER: Duration = DIAL_TIMEOUT;
 
@@ -193,7 +197,7 @@ impl Masters {
             }
             probing.push(addr.into());
         }
-        let answer = match self.reuse_or_dial(addr).await {
+        let answer = match self.reuse_or_dial(search, addr).await {
             Ok(_) if !(search.request.may_send)() => return Err(AbortReason::Cancelled),
             Ok(conn) => self.call(search, conn).await,
             Err(e) => Err(e),
@@ -236,12 +240,13 @@ impl Masters {
     }
 
     /// Reuses a spare connection if possible, or else connects to the master.
-    async fn reuse_or_dial(&self, addr: &str) -> Result<Conn, NetError> {
+    async fn reuse_or_dial(&self, search: &Search<'_>, addr: &str) -> Result<Conn, NetError> {
         let is_usable =
             |conn: &Conn| self.is_usable(conn) && !conn.has_stale_certificate(&self.introduction.credentials);
         let dial = || {
+            let patience = (search.request.deadline.age() * HANDSHAKE_AGE_FACTOR).min(HANDSHAKE_PATIENCE_MAX);
             let who = Introduction { cluster: self.cluster(), ..self.introduction.clone() };
-            Conn::dial_busy_master(addr.into(), who, DIAL_TIMEOUT, self.distances.clone())
+            Conn::dial_busy_master(addr.into(), who, DIAL_TIMEOUT, patience, self.distances.clone())
         };
         let limit = || self.distances.to(addr).for_reply(DIAL_TIMEOUT);
         let late = || dial_timeout(addr, limit());

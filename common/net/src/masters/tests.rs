@@ -1,6 +1,5 @@
 //! Tests of the search for the leader, with masters that only say who leads.
 
-use super::leader_pace::SUCCESSOR_AFTER;
 use super::search::TRY_CONFIGURED_AFTER;
 use super::spares::SPARE_TTL;
 use super::*;

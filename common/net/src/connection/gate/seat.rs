@@ -2,6 +2,8 @@
 
 use super::waits::Waits;
 use super::{Baton, Gate, GateClient, Lane, Party, Path, Waiter, WorkTimer};
+use crate::KernelQueue;
+use common::limits::QUEUE_NOTICE_MS;
 use common::{Code, Refusal};
 use futures::future::{BoxFuture, poll_fn};
 use rustix::event::{PollFd, PollFlags, Timespec};
@@ -12,6 +14,10 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
+
+/// The notices to a crowd are this far apart on average, so that they leave time for its requests.
+const NOTICE_SPACING: Duration = Duration::from_millis(30);
+const NOTICE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 thread_local! {
     /// The seat whose turn it is.
@@ -79,6 +85,21 @@ impl Seat {
         })
     }
 
+    /// The time since the caller's host was last heard of. It is zero for a unix socket.
+    pub fn host_silence(&self) -> Duration {
+        let queue = self.socket.upgrade().and_then(|socket| KernelQueue::of(&*socket).ok());
+        queue.map_or(Duration::ZERO, |queue| queue.silence)
+    }
+
+    /// Counts this connection as one that gets notices, until the result is dropped.
+    pub fn notice(&self) -> Noticed<'_> {
+        let mut state = self.gate.state();
+        state.noticed += 1;
+        let interval = (NOTICE_SPACING * state.noticed)
+            .clamp(Duration::from_millis(QUEUE_NOTICE_MS), NOTICE_INTERVAL_MAX);
+        Noticed { gate: &self.gate, interval }
+    }
+
     /// A turn, if nobody waits and the slice has time left.
     pub fn try_turn(self: &Arc<Seat>) -> Option<Turn<'_>> {
         self.gate.state().is_open().then(|| self.turn_at_once())
@@ -136,6 +157,18 @@ impl Drop for Seat {
     }
 }
 
+pub(crate) struct Noticed<'a> {
+    gate: &'a Gate,
+    /// The time until this connection's next notice.
+    pub interval: Duration,
+}
+
+impl Drop for Noticed<'_> {
+    fn drop(&mut self) {
+        self.gate.state().noticed -= 1;
+    }
+}
+
 /// The right to one step of work. Nobody else has a turn meanwhile, so its holder must not wait.
 pub(crate) struct Turn<'a> {
     seat: &'a Arc<Seat>,
@@ -175,6 +208,12 @@ impl<'a> Turn<'a> {
 /// Makes the client whose request calls this pay for work that another task has done for it.
 pub fn charge(cost: Duration) {
     CURRENT.with_borrow(|seat| seat.iter().for_each(|seat| seat.charge(cost)));
+}
+
+/// Says that the request that calls this waits in another queue, until the result is dropped. Its client gets
+/// notices for that time, too.
+pub fn queued() -> impl Send + Sync {
+    CURRENT.with_borrow(|seat| seat.as_ref().map(|seat| seat.waits.begin()))
 }
 
 /// Runs slow work on another thread. If it is for a client's request, it waits while that client has enough such
