@@ -174,6 +174,8 @@ mutants! {
     DelegationsRecovered,
     /// A client looks names up in a directory that is delegated to another one.
     LookupUnrecalled,
+    /// The leader logs a change without recalling the delegations that it needs.
+    ChangeUnrecalled,
     /// A mount returns a directory before the masters have its changes there.
     ReturnBeforeBatch,
     /// A mount returns a directory before the masters have the new attributes of the files in it.
@@ -201,6 +203,9 @@ mutants! {
     ChangeRepeated,
     /// A namespace change is logged before other mounts have invalidated the affected names.
     DropAfterApply,
+    /// The leader invalidates nothing for a change of a known client, as if it were the retry of an applied
+    /// one.
+    TakenForRetry,
     /// A mount acknowledges an invalidation before its kernel has carried it out.
     ConfirmBeforeKernel,
     /// A mount lists a directory from its cache, omitting the entries that were invalidated.

@@ -71,7 +71,7 @@ pub struct Rpc {
     auditor: Arc<Auditor>,
     group: Arc<GroupChanges>,
     locks: Arc<LockRequests>,
-    names: Arc<NameRequests>,
+    names: NameRequests,
     mutations: Mutations,
     access: AccessRequests,
     reports: Reports,
@@ -94,11 +94,11 @@ impl Rpc {
         let auditor = Arc::new(Auditor::new(&master, authorizer.clone()));
         let group = Arc::new(GroupChanges::new(&master));
         let locks = Arc::new(LockRequests::new(&master));
-        let names = Arc::new(NameRequests::new(&master, authorizer.clone(), delegations.clone()));
+        let names = NameRequests::new(&master, authorizer.clone(), delegations.clone());
 
         Rpc {
             reader: StateReader::new(&master),
-            mutations: Mutations::new(&master, locks.clone(), names.clone(), delegations.clone()),
+            mutations: Mutations::new(&master, locks.clone(), authorizer.clone(), delegations.clone()),
             access: AccessRequests::new(&master),
             reports: Reports::new(&master),
             backups: BackupRequests::new(&master),

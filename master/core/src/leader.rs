@@ -1,10 +1,11 @@
 //! Decisions of the leading master that depend on its own clock: which stores are live, which are suspected,
-//! which chunks to repair, and which clients have to return locks.
+//! which chunks to repair, which clients have to return locks, and when a change may be logged.
 //!
 //! Nothing here reads a clock or sends a message. The caller passes the time and the masters' state, and
 //! carries out the answer, so the simulator runs the same decisions as the masters. All of it is lost with
 //! the leader: the next one starts from scratch. Nothing here changes `Metadata`.
 
+mod admission;
 mod agreed_clock;
 mod cache_leases;
 mod conversions;
@@ -28,6 +29,9 @@ mod strip_requests;
 mod suspicions;
 mod version_limits;
 
+pub use admission::{
+    Admission, Invalidation, InvalidationStep, ProposedChange, RECALL_WAIT_MAX, still_delegated,
+};
 pub use agreed_clock::{AgreedClock, ClockDoubt, snapshots_to_take};
 pub use cache_leases::{CacheBounds, CacheLeases, ChangeAuthor};
 pub use conversions::{ConversionLimits, Conversions};

@@ -1,21 +1,27 @@
-//! The path of a client's mutation. `Mutations` refuses what cannot succeed, lets `NameRequests` propose the
-//! entry, and delays the reply until the stores know of a new snapshot or fence. `LockRequests` sees each
-//! mutation before and after its entry.
+//! The path of a client's mutation. `Mutations` refuses what cannot succeed, carries out the stages that
+//! `master_core::leader::Admission` decides, and delays the reply until the stores know of a new snapshot or
+//! fence. `LockRequests` sees each mutation before and after its entry.
 
+use super::authorizer::Authorizer;
 use super::client::Caller;
-use super::delegations::{NameRequests, returning_holder};
-use super::denied::RpcResult;
+use super::denied::{RpcResult, refusal};
 use super::events::PendingEvent;
 use super::locks::LockRequests;
 use super::reader::{StateReader, UNSUPPORTED};
-use crate::leader::Leader;
 use crate::leader::delegation_waits::DelegationRecaller;
+use crate::leader::{Leader, NotServing};
+use crate::server::invalidation::InvalidationProof;
 use crate::server::{LOG_RESERVED_BYTES, Master};
 use common::wire::client_master::{MasterReply, Mutation};
-use common::{Code, Feature, RequestId};
-use master_core::{ClientScope, Command, Description, Metadata, Reply, describe_mutation, require};
+use common::wire::delegation::DelegationRequest;
+use common::{ClientId, Code, Feature, RequestId};
+use master_core::leader::{Admission, still_delegated};
+use master_core::{
+    ClientScope, Command, DelegationConflict, Description, Metadata, Reply, describe_mutation, require,
+};
+use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A proposed change is carried out within this time, or never.
 const PROPOSAL_SETTLED_AFTER: Duration = Duration::from_secs(4);
@@ -34,7 +40,7 @@ pub(super) struct Mutations {
     leader: Arc<Leader>,
     reader: StateReader,
     locks: Arc<LockRequests>,
-    names: Arc<NameRequests>,
+    authorizer: Arc<Authorizer>,
     delegations: Arc<DelegationRecaller>,
 }
 
@@ -42,7 +48,7 @@ impl Mutations {
     pub(super) fn new(
         master: &Arc<Master>,
         locks: Arc<LockRequests>,
-        names: Arc<NameRequests>,
+        authorizer: Arc<Authorizer>,
         delegations: Arc<DelegationRecaller>,
     ) -> Mutations {
         Mutations {
@@ -50,7 +56,7 @@ impl Mutations {
             leader: master.leader.clone(),
             reader: StateReader::new(master),
             locks,
-            names,
+            authorizer,
             delegations,
         }
     }
@@ -59,6 +65,7 @@ impl Mutations {
     /// because a rename may precede it.
     pub(super) async fn mutate(&self, caller: Caller<'_>, change: Change<'_>) -> RpcResult {
         let Change { request, lowest, mutation, event } = change;
+        tracing::debug!(%request, "checking a change");
         let limits = caller.limits;
         let Description { validation_error: flaw, rules_min: rules, grows_state: grows, .. } =
             describe_mutation(&mutation);
@@ -80,17 +87,79 @@ impl Mutations {
                 None => change,
             }
         };
-        match self.names.propose_without_conflict(caller, request, mutation, command).await? {
-            Reply::Client(MasterReply::Snapshots(taken)) => {
-                self.reader.wait_until_stores_know(taken.iter().map(|s| s.number).max().unwrap_or(0)).await?;
-                Ok(MasterReply::Snapshots(taken))
+        let outcome = self.admit_and_propose(caller, request, mutation, command).await;
+        let reply = outcome.inspect_err(|why| tracing::debug!(%request, ?why, "cannot complete a change"))?;
+
+        if let MasterReply::Snapshots(taken) = &reply {
+            self.reader.wait_until_stores_know(taken.iter().map(|s| s.number).max().unwrap_or(0)).await?;
+        } else {
+            self.locks.after_lock(lock, &reply).await?;
+            holder.into_iter().for_each(|holder| self.delegations.on_returned(holder));
+        }
+        tracing::debug!(%request, refusal = ?refusal_code(&reply), "answering a change");
+        Ok(reply)
+    }
+
+    /// Proposes a mutation once conflicting delegations are returned and other mounts have invalidated the
+    /// affected entries. `command` makes its log entry.
+    async fn admit_and_propose(
+        &self,
+        Caller { identity, mut cache, .. }: Caller<'_>,
+        request: RequestId,
+        mutation: Mutation,
+        command: impl Fn(Mutation) -> Command,
+    ) -> Result<MasterReply, NotServing> {
+        let need = describe_mutation(&mutation).needed_right;
+        let author = cache.as_ref().map(|cache| cache.author());
+        let mut admission = Admission::new(self.leader.now(), request, mutation);
+
+        loop {
+            if let Some(conflict) = self.recall_delegations(&admission).await? {
+                return Ok(still_delegated(&conflict));
             }
-            Reply::Client(reply) => {
-                self.locks.after_lock(lock, &reply).await?;
-                holder.into_iter().for_each(|holder| self.delegations.on_returned(holder));
-                Ok(reply)
+            if let Err(why) = self.authorizer.reauthorize(identity, need) {
+                return Ok(refusal(why));
             }
-            Reply::Store(_) => unreachable!("a mutation has a client's answer"),
+
+            tracing::debug!(%request, "invalidating caches for a change");
+            let affected = |state: &Metadata| admission.affected_entries(state);
+            let trial = || command(admission.mutation().clone());
+            let InvalidationProof { term, mark, places } =
+                self.master.invalidate_caches(author, affected, trial).await?;
+
+            tracing::debug!(%request, term, is_retry = places.is_none(), "proposing a change");
+            let has_delegations = self.leader.state().sharing().has_delegations();
+            let (mutation, proposed) = admission.propose(has_delegations);
+            let reply = self.leader.propose_marked(command(mutation), Some(term), Some(mark)).await?;
+            let Reply::Client(reply) = reply else { unreachable!("a mutation has a client's answer") };
+
+            tracing::debug!(%request, refusal = ?refusal_code(&reply), "the entry of a change is applied");
+            if let Some(cache) = &mut cache {
+                cache.read_back(&self.leader, term, places);
+            }
+            match proposed.on_applied(self.leader.now(), reply) {
+                ControlFlow::Continue(again) => admission = again,
+                ControlFlow::Break(reply) => return Ok(reply),
+            }
+        }
+    }
+
+    /// Recalls the delegations that a change needs. Returns the one that was not returned in time, if any.
+    async fn recall_delegations(
+        &self,
+        admission: &Admission,
+    ) -> Result<Option<DelegationConflict>, NotServing> {
+        loop {
+            let Some(conflict) = admission.next_recall(&self.leader.state()) else { return Ok(None) };
+            tracing::debug!(request = %admission.request(), ?conflict, "recalling a delegation for a change");
+            // Only the leader knows whether the holder is alive.
+            self.leader.ensure_linearizable().await?;
+
+            let left = admission.recall_deadline().since(self.leader.now());
+            let until = Instant::now() + Duration::from_nanos(left.0);
+            if !self.delegations.wait_for_return(conflict, until).await {
+                return Ok(Some(conflict));
+            }
         }
     }
 
@@ -125,5 +194,24 @@ impl Mutations {
         self.leader.ensure_linearizable().await?;
         let is_answered = self.leader.state().journal().is_answered(request);
         Ok(require(is_answered, Code::MasterFull, format_args!("master {}", self.master.id))?)
+    }
+}
+
+/// The client that may be returning directory delegations with this mutation.
+fn returning_holder(mutation: &Mutation) -> Option<ClientId> {
+    match mutation {
+        Mutation::Delegation(
+            DelegationRequest::Return { holder, .. }
+            | DelegationRequest::End { holder }
+            | DelegationRequest::Batch { holder, .. },
+        ) => Some(*holder),
+        _ => None,
+    }
+}
+
+fn refusal_code(reply: &MasterReply) -> Option<Code> {
+    match reply {
+        MasterReply::Refused { code, .. } => Some(*code),
+        _ => None,
     }
 }

@@ -1,18 +1,13 @@
 //! Delays a change until the mounts have dropped what it affects from their caches.
+//! `master_core::leader::Invalidation` decides.
 
 use super::Master;
 use crate::leader::NotServing;
 use crate::leader::cache_waits::CacheMark;
 use common::Code;
-use master_core::leader::ChangeAuthor;
+use master_core::leader::{ChangeAuthor, Invalidation, InvalidationStep};
 use master_core::{AffectedEntry, Command, Metadata};
-use std::time::{Duration, Instant};
-
-/// Longest interval between checks while a mutation waits for invalidations.
-const RECHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// Timeout for invalidations. Cache leases expire sooner, so it is reached only if an earlier mutation is
-/// stuck without a quorum. The client then retries.
-const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
+use std::time::Duration;
 
 /// Proof that all other mounts have invalidated the entries that a mutation affects.
 pub struct InvalidationProof {
@@ -38,34 +33,28 @@ impl Master {
             tokio::time::sleep(left).await;
         }
 
-        let began = Instant::now();
-        let number = self.leader.decide(|leadership, _, _| leadership.caches.begin_change(author));
-        let mark = CacheMark::new(&self.leader, term, number);
+        let invalidation = self
+            .leader
+            .decide(|leadership, _, now| Invalidation::begin(now, term, &mut leadership.caches, author));
+        let mark = CacheMark::new(&self.leader, term, invalidation.number());
 
         loop {
-            let ended = self.leader.cache_wakers.next_progress();
-            let (woken, wait, places) = self.leader.decide(|leadership, state, now| {
-                if leadership.term() != term {
-                    return (Default::default(), Err(()), None);
-                }
-                let places = places(state);
-                let is_harmless = || state.has_no_effect(&command());
-                let affected = places.clone().unwrap_or_default();
-                let wait = leadership.caches.advance_change(now, number, state, affected, is_harmless);
-                (leadership.caches.take_leases_to_wake(), Ok(wait.map(|until| until.since(now))), places)
+            let progress = self.leader.cache_wakers.next_progress();
+            let (step, woken) = self.leader.decide(|leadership, state, now| {
+                let step = invalidation.advance(now, state, &mut leadership.caches, &places, &command);
+                (step, leadership.caches.take_leases_to_wake())
             });
             self.leader.cache_wakers.wake_mounts(&woken);
 
-            match wait {
-                Err(()) => return Err(self.leader.not_serving()),
-                Ok(None) => return Ok(InvalidationProof { term, mark, places }),
-                Ok(Some(_)) if began.elapsed() > INVALIDATION_TIMEOUT => {
+            match step {
+                InvalidationStep::Wait(wait) => {
+                    let _ = tokio::time::timeout(Duration::from_nanos(wait.0), progress).await;
+                }
+                InvalidationStep::Propose(places) => return Ok(InvalidationProof { term, mark, places }),
+                InvalidationStep::TimedOut => {
                     return Err(NotServing { code: Code::Unavailable, leader: None });
                 }
-                Ok(Some(wait)) => {
-                    let wait = Duration::from_nanos(wait.0).min(RECHECK_INTERVAL);
-                    let _ = tokio::time::timeout(wait, ended).await;
-                }
+                InvalidationStep::TermEnded => return Err(self.leader.not_serving()),
             }
         }
     }

@@ -1,5 +1,6 @@
-//! The leading master: the real state machine and cache leases, inside a model of the server. Of Raft, only
-//! the leader's log and the election timeouts are simulated.
+//! The leading master: the real state machine, admission of changes and cache leases, inside a model of the
+//! server. Of Raft, only the leader's log and the election timeouts are simulated. Delegations are not
+//! recalled here, so the state machine refuses a change that needs one.
 
 use super::World;
 use crate::write_behind::scheduler::TaskId;
@@ -9,7 +10,9 @@ use common::limits::{DRIFT_PERCENT, ELECTION_MS_MAX, RAFT_HEARTBEAT_MS};
 use common::wire::cache::{CACHE_POLL_MS, CacheLease, CacheReply, CacheRequest, ChangeSeen, MayCache};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::{Mutant, RequestId, Span, Time};
-use master_core::leader::{CacheBounds, CacheLeases, ChangeAuthor};
+use master_core::leader::{
+    Admission, CacheBounds, CacheLeases, ChangeAuthor, Invalidation, InvalidationStep,
+};
 use master_core::{Command, LogCommand, Metadata, Reply, Requester};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -192,32 +195,28 @@ impl World {
     ) -> Option<ChangeReply> {
         let began = self.tasks.now();
         let term = self.masters.borrow().serving_term(began)?;
-        let number = self.masters.borrow_mut().caches.begin_change(by);
-        let command = Command::Mutate { request, lowest, mutation: mutation.clone() };
+        let admission = Admission::new(began, request, mutation);
+        let invalidation = Invalidation::begin(began, term, &mut self.masters.borrow_mut().caches, by);
+        let number = invalidation.number();
+        let command = || Command::Mutate { request, lowest, mutation: admission.mutation().clone() };
 
         let mut was_healthy = true;
-        let concerned = loop {
+        let places = loop {
             let now = self.tasks.now();
             let wait = {
                 let masters = &mut *self.masters.borrow_mut();
-                if masters.term != term {
-                    return None;
-                }
-                if masters.serving_term(now).is_none() {
-                    masters.caches.end_change(term, number);
-                    return None;
-                }
                 was_healthy &= masters.quorum_lost_at.is_none();
-                let concerned = if masters.state.journal().is_answered(request) {
-                    vec![]
-                } else {
-                    masters.state.caches().affected_entries(&mutation)
-                };
-                let state = &masters.state;
-                let is_harmless = || state.has_no_effect(&command);
-                match masters.caches.advance_change(now, number, state, concerned.clone(), is_harmless) {
-                    None => break concerned,
-                    Some(until) => until.min(now + Span::from_ms(5)),
+                let affected = |state: &Metadata| admission.affected_entries(state);
+                let step = masters.serving_term(now).map(|_| {
+                    invalidation.advance(now, &masters.state, &mut masters.caches, affected, command)
+                });
+                match step {
+                    Some(InvalidationStep::Wait(wait)) => now + wait,
+                    Some(InvalidationStep::Propose(places)) => break places,
+                    Some(InvalidationStep::TimedOut | InvalidationStep::TermEnded) | None => {
+                        masters.caches.end_change(term, number);
+                        return None;
+                    }
                 }
             };
             self.wake_polls();
@@ -226,11 +225,15 @@ impl World {
             self.check_wait(now.since(began), began, was_healthy);
         };
 
-        let was_answered = self.masters.borrow().state.journal().is_answered(request);
         let answer: ReplySlot = Rc::default();
         let requester = self.tasks.current();
-        let entry =
-            PendingEntry { request, command, change_number: number, answer: answer.clone(), requester };
+        let entry = PendingEntry {
+            request,
+            command: command(),
+            change_number: number,
+            answer: answer.clone(),
+            requester,
+        };
         self.masters.borrow_mut().log.push_back(entry);
 
         let until = self.tasks.now() + PROPOSAL_TIMEOUT;
@@ -248,14 +251,14 @@ impl World {
             return None;
         }
 
-        let seen = match concerned {
-            places if !was_answered => {
+        let seen = match places {
+            Some(places) => {
                 let states = self.states.borrow();
                 let is_old = Mutant::OwnAnswerOfEntry.on();
                 let state = if is_old { &states[position].1 } else { &masters.state };
                 masters.caches.author_cache_update(now, by.and_then(|by| by.lease), state, &places)
             }
-            _ => ChangeSeen::default(),
+            None => ChangeSeen::default(),
         };
         Some(ChangeReply { reply, seen, read_ns: masters.state.clock_ns() })
     }

@@ -1,4 +1,5 @@
-//! The leading master: the real state machine, inside a model of `master/src/rpc/delegations.rs`.
+//! The leading master: the real state machine, admission of changes and delegation leases, inside a model of
+//! the server. No mount here caches names, so no change waits for invalidations.
 
 use super::World;
 use super::model::{Model, Op, describe};
@@ -9,15 +10,14 @@ use common::wire::client_master::{Attr, ExpectedKind, FileKind, MasterReply, Mas
 use common::wire::delegation::{DELEGATION_SILENT_MS, DelegationReply, DelegationRequest, Place};
 use common::wire::path::{Route, inode_path};
 use common::{ChunkHandle, ClientId, Code, FileId, RequestId, Span, StoreId, Time};
-use master_core::leader::{DelegationLeases, PollOutcome};
+use master_core::leader::{Admission, DelegationLeases, PollOutcome, RECALL_WAIT_MAX, still_delegated};
 use master_core::recovery::StoreSurvey;
 use master_core::{Command, DelegationConflict, ExpiryCutoffs, LogCommand, Metadata, Reply, Requester};
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 const STORES: usize = 3;
 const LOG_CLOCK_SPEEDUP: u64 = 20;
-/// Longest time that a request waits for the return of a delegation.
-const RECALL_TIMEOUT: Span = Span::from_ms(1000);
 
 #[derive(Default)]
 pub struct Masters {
@@ -162,7 +162,7 @@ impl World {
     }
 
     async fn read(&self, term: u64, by: Requester, request: MasterRequest) -> MasterReply {
-        let until = self.tasks.now() + RECALL_TIMEOUT;
+        let until = self.tasks.now() + RECALL_WAIT_MAX;
         loop {
             if self.term() != Some(term) {
                 return unavailable("another leader");
@@ -170,7 +170,7 @@ impl World {
             let conflict = self.masters.borrow().state.conflicts().delegation_conflict(by, &request);
             let Some(conflict) = conflict else { break };
             if !self.wait_for_return(term, conflict, until).await {
-                return unavailable("not returned yet");
+                return still_delegated(&conflict);
             }
         }
         let answer = self.masters.borrow().state.answer(None, request.clone());
@@ -180,25 +180,19 @@ impl World {
     }
 
     async fn mutate(&self, term: u64, request: RequestId, lowest: u64, mutation: Mutation) -> MasterReply {
-        let until = self.tasks.now() + RECALL_TIMEOUT;
-        let is_delegation = matches!(mutation, Mutation::Delegation(_));
+        let mut admission = Admission::new(self.tasks.now(), request, mutation);
         loop {
-            let conflict = {
-                let state = &self.masters.borrow().state;
-                let by = Requester::Client(request.client);
-                state
-                    .conflicts()
-                    .mutation_conflict(by, &mutation)
-                    .filter(|_| !state.journal().is_answered(request))
-            };
-            if let Some(conflict) = conflict {
-                if !self.wait_for_return(term, conflict, until).await {
-                    return unavailable("not returned yet");
+            let recall = admission.next_recall(&self.masters.borrow().state);
+            if let Some(conflict) = recall {
+                if !self.wait_for_return(term, conflict, admission.recall_deadline()).await {
+                    return still_delegated(&conflict);
                 }
                 continue;
             }
 
             // The entry is written to the log. If the leader is deposed, the next leader may find it there.
+            let has_delegations = self.masters.borrow().state.sharing().has_delegations();
+            let (mutation, proposed) = admission.propose(has_delegations);
             self.tasks.sleep(Span(self.tasks.random(10_000..2_000_000))).await;
             let is_lost = self.term() != Some(term);
             if is_lost && (self.term().is_some() || self.tasks.chance(0.5)) {
@@ -209,12 +203,6 @@ impl World {
                 return unavailable("another leader");
             }
 
-            if !is_delegation && matches!(reply, MasterReply::Refused { code: Code::Delegated, .. }) {
-                if self.tasks.now() < until {
-                    continue;
-                }
-                return unavailable("delegated meanwhile");
-            }
             if let Mutation::Delegation(about) = &mutation {
                 let holder = about.holder();
                 let masters = &mut *self.masters.borrow_mut();
@@ -222,7 +210,10 @@ impl World {
                     .leases
                     .on_returned(holder, |at| masters.state.sharing().delegated_to(at) == Some(holder));
             }
-            return reply;
+            match proposed.on_applied(self.tasks.now(), reply) {
+                ControlFlow::Continue(again) => admission = again,
+                ControlFlow::Break(reply) => return reply,
+            }
         }
     }
 

@@ -60,6 +60,7 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::OldImageServes => Some(("images", 0)),
         Mutant::ReadUncompared => Some(("recent-images", 2)),
         Mutant::OutdatedRecovered => Some(("recovery-losses", 22)),
+        Mutant::ChangeUnrecalled => Some(("delayed changes", 6)),
         Mutant::SameNameTogether => Some(("cached names", 1661)),
         Mutant::DeclaredIsFinished => Some(("puts", 0)),
         Mutant::NeededPartsMoved => Some(("uploads-snapshots", 0)),
@@ -101,6 +102,7 @@ fn is_about_delays(mutant: Mutant) -> bool {
         mutant,
         Mutant::DelegationsRecovered
             | Mutant::LookupUnrecalled
+            | Mutant::ChangeUnrecalled
             | Mutant::ReturnBeforeBatch
             | Mutant::AttrNotConcerned
             | Mutant::NameBeforeBytes
@@ -121,6 +123,7 @@ fn is_about_caches(mutant: Mutant) -> bool {
     matches!(
         mutant,
         Mutant::DropAfterApply
+            | Mutant::TakenForRetry
             | Mutant::ConfirmBeforeKernel
             | Mutant::ListedWithoutDropped
             | Mutant::GrantWhileChanging
@@ -202,9 +205,10 @@ fn find(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
             let plan: Plan = serde_json::from_str(plan).unwrap();
             run(&plan).err().map(|failure| (plan.scenario, plan.seed, 1, failure.message))
         }
-        None if is_about_delays(mutant) => (0..runs).find_map(|seed| {
+        None if is_about_delays(mutant) => (0..runs).find_map(|n| {
+            let seed = made_for(mutant).map_or(0, |(_, first)| first) + n;
             let failure = write_behind::run(seed).err()?;
-            Some(("delayed changes".into(), seed, seed + 1, failure.message))
+            Some(("delayed changes".into(), seed, n + 1, failure.message))
         }),
         None if is_about_caches(mutant) => (0..runs).find_map(|n| {
             let seed = made_for(mutant).map_or(0, |(_, first)| first) + n;

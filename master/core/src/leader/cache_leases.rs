@@ -142,6 +142,10 @@ impl CacheLeases {
         }
     }
 
+    pub(super) fn term(&self) -> u64 {
+        self.term
+    }
+
     fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number

@@ -1,6 +1,7 @@
 //! Tests of the masters' state machine, which apply commands and check the state.
 
 mod access;
+mod admission;
 mod copies;
 mod differences;
 mod driver;
