@@ -73,6 +73,8 @@ metrics! {
     PROCESS_START = Gauge "process_start_time_seconds" [], "When the process was started, in seconds since 1970.";
 
     HEALTH_PROBLEMS = Gauge "cairn_health_problems" ["code", "severity"], "Affected items of each problem that `cairn admin health` lists. The value without a code is always 0.";
+    CLUSTER_WAIT = Gauge "cairn_cluster_wait_seconds" ["resource"], "The longest present wait for a turn at the `leader`, on a `link` or at a `disk`.";
+    CLUSTER_OVERLOADED = Gauge "cairn_cluster_overloaded" ["resource"], "1 while health reports that the `leader`, a `link` or a `disk` is overloaded.";
     CLUSTER_CHUNKS = Gauge "cairn_cluster_chunks" ["wanted", "live"], "Chunks by wanted and live replicas. Those with fewer live than wanted replicas are at risk. A coded chunk counts as one replica more than the strips that it can still lose.";
     CLUSTER_FILES = Gauge "cairn_cluster_files" [], "Files, directories and links, including those in the trash.";
     CLUSTER_CLIENTS = Gauge "cairn_cluster_clients" [], "Clients that have changed something within the last hour.";
@@ -105,6 +107,7 @@ metrics! {
     MASTER_SNAPSHOT = Gauge "cairn_master_snapshot_timestamp_seconds" [], "When the last Raft snapshot was written, in seconds since 1970; 0 if there is none.";
     MASTER_SNAPSHOTS_DAMAGED = Counter "cairn_master_damaged_snapshots_total" [], "Raft snapshots that were found damaged on disk, and were written again from memory.";
     MASTER_COMMIT = Histogram "cairn_master_commit_seconds" [], "Time from the proposal of a change to its answer, on the leader.";
+    MASTER_WAIT = Histogram "cairn_master_wait_seconds" [], "The longest time for which a client's request has waited for its turn, observed once a second.";
     MASTER_DISK = Histogram "cairn_master_disk_write_seconds" [], "Time of a durable write to the Raft log.";
     MASTER_BATCH = Histogram "cairn_master_batch_entries" [], "Entries in one durable write to the Raft log.";
     MASTER_REQUESTS = Counter "cairn_master_requests_total" ["caller", "op"], "Requests by kind. `caller` is `client` or `chunkserver`.";
@@ -130,6 +133,8 @@ metrics! {
     STORE_READ_TIME = Histogram "cairn_store_read_seconds" ["store"], "Time from the receipt of a read to its answer.";
     STORE_WRITE_TIME = Histogram "cairn_store_write_seconds" ["store"], "Time from the receipt of a write, as primary, until all replicas have it.";
     STORE_DISK_TIME = Histogram "cairn_store_disk_seconds" ["store", "op"], "Time of disk operations: `read`, `write` and `sync`.";
+    STORE_DISK_BUSY = Counter "cairn_store_disk_busy_seconds_total" ["store"], "Time in which the disk had any operation.";
+    STORE_DISK_QUEUED = Counter "cairn_store_disk_queued_seconds_total" ["store"], "Time that the operations of clients have spent in the store's queue before the disk, added up. Its rate is the length of that queue.";
     STORE_BATCH = Histogram "cairn_store_batch_records" ["store"], "Records in one durable write to the store's log.";
     STORE_DISK_OLDEST = Gauge "cairn_store_disk_oldest_seconds" ["store"], "Time for which the disk has made no progress towards the end of its oldest operation.";
     STORE_DISK_ERRORS = Counter "cairn_store_disk_errors_total" ["store"], "Disk operations that have failed.";

@@ -21,7 +21,8 @@ pub enum EventWording {
     Whole(&'static str),
 }
 
-/// Whether the items of a problem can contain paths of files, which not every visitor may see.
+/// Whether the items of a problem can contain paths of files or the load of clients, which not every visitor
+/// may see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ItemContent {
     Paths,
@@ -81,6 +82,7 @@ problem_codes! {
     // Clients and the dashboard find this themselves, since only a leader makes reports.
     NoMajority = "NO_MAJORITY", NoPaths, Whole("the masters have no leader");
     OneReplica = "ONE_REPLICA", Paths, ChunksHave("a single live replica");
+    Overloaded = "OVERLOADED", Paths, PerItem("");
     QuotaFull = "QUOTA_FULL", Paths, PerItem("");
     QuotaLow = "QUOTA_LOW", Paths, PerItem("");
     RacksFew = "RACKS_FEW", NoPaths, Whole("replicas have to share racks");
@@ -127,6 +129,8 @@ pub enum Subject {
     /// A directory by its id, which survives a rename.
     Directory(FileId),
     AllMasters,
+    /// The links between clients and chunkservers.
+    Network,
 }
 
 impl Subject {
@@ -140,6 +144,7 @@ impl Subject {
             "cs" => Subject::Server(Principal::Server(ServerId(number.parse().ok()?))),
             "f" => Subject::Directory(FileId(number.parse().ok()?)),
             "masters" if number.is_empty() => Subject::AllMasters,
+            "network" if number.is_empty() => Subject::Network,
             _ => return None,
         })
     }
@@ -152,6 +157,7 @@ impl fmt::Display for Subject {
             Subject::Server(server) => write!(f, "{server}"),
             Subject::Directory(id) => write!(f, "{id}"),
             Subject::AllMasters => f.write_str("masters"),
+            Subject::Network => f.write_str("network"),
         }
     }
 }
@@ -177,6 +183,7 @@ mod tests {
             ("cs3", Subject::Server(Principal::Server(ServerId(3)))),
             ("f40", Subject::Directory(FileId(40))),
             ("masters", Subject::AllMasters),
+            ("network", Subject::Network),
         ];
         for (object, subject) in stored {
             assert_eq!(subject.to_string(), object);

@@ -79,8 +79,13 @@ fn messages_have_just_these_bytes() {
     let store = StoreId(1);
     let session = SessionId(2);
     let figures = StoreFigures::default();
-    let report =
-        |late| wire::encode(&StoreRequest::Figures { store, session, figures, scrub_per_mille: Late(late) });
+    let with_disk = |scrub, disk| {
+        let scrub_and_disk = Late((scrub, Late(disk)));
+        wire::encode(&StoreRequest::Figures { store, session, figures, scrub_and_disk })
+    };
+    let report = |scrub| with_disk(scrub, None);
+    let disk = wire::figures::DiskTimes { ops: 2, busy_us: 3, running_us: 4, queued_us: 5 };
+    assert_eq!(with_disk(Some(7), Some(disk)), [report(Some(7)), vec![1, 2, 3, 4, 5]].concat());
     assert_eq!(report(None)[1..], [&[1, 2][..], &wire::to_vec(&figures)].concat(), "as in earlier builds");
     assert_eq!(report(Some(7)), [report(None), vec![1, 7]].concat());
     assert_eq!(wire::encode(&Refusal::new(Code::Busy, "x")), [65, 1, b'x']);
@@ -130,11 +135,14 @@ fn lacks_late_field(message: &dyn Any) -> bool {
     {
         return late.0.fences_and_table.0.1.0.is_none();
     }
+    if let Some(MasterRequest::Activity(activity)) = message.downcast_ref() {
+        return activity.waits == Late::default();
+    }
     match message.downcast_ref() {
         Some(StoreRequest::HeartbeatSince { late, .. } | StoreRequest::HeartbeatAccess { late, .. }) => {
             late.0.fences_and_table.0.1.0.is_none()
         }
-        other => matches!(other, Some(StoreRequest::Figures { scrub_per_mille: Late(None), .. })),
+        other => matches!(other, Some(StoreRequest::Figures { scrub_and_disk: Late((_, Late(None))), .. })),
     }
 }
 
@@ -279,7 +287,7 @@ fn hostile_bodies_do_no_harm() {
             store,
             session: SessionId(3),
             figures,
-            scrub_per_mille: Late(Some(999)),
+            scrub_and_disk: Late((Some(999), Late(Some(Default::default())))),
         }),
     ]);
     let renewal = Renewal {

@@ -14,6 +14,7 @@ use common::wire::erasure::WaitingChunks;
 use common::wire::health::{HealthReport, Severity};
 use common_net::http::{self, Routes};
 use dashboard::Dashboard;
+use master_core::overload::Resource;
 use master_core::{Metadata, QuotaUse, StoreState, WATCHED_QUOTAS_MAX, erasure_report};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,6 +99,7 @@ fn export_metrics(master: &Master, page: &mut Page) {
 
     let disk = master.log.disk_watchdog();
     page.add_histogram(&MASTER_COMMIT, &[], &master.leader.commit_times.get());
+    page.add_histogram(&MASTER_WAIT, &[], &master.leader.observations.longest_waits());
     page.add_histogram(&MASTER_DISK, &[], &disk.write_times.get());
     page.add_histogram(&MASTER_BATCH, &[], &disk.entries_per_write.get());
 
@@ -119,9 +121,20 @@ fn export_metrics(master: &Master, page: &mut Page) {
         let (repairs, _) = &*master.leader.repairs.lock();
         let oldest_ms = repairs.iter().map(|repair| repair.item.ms).max().unwrap_or(0);
         page.add(&CLUSTER_REPAIR_AGE, &[], oldest_ms as f64 / 1e3);
+        export_waits(page, master);
         if let Some(report) = &*master.last_health.lock() {
             export_problems(page, report);
         }
+    }
+}
+
+fn export_waits(page: &mut Page, master: &Master) {
+    let watch = master.leader.observations.overload();
+    let overloads = watch.overloads(master.leader.now());
+    for kind in Resource::KINDS {
+        page.add(&CLUSTER_WAIT, &[kind], watch.longest_wait(kind).ms_up() as f64 / 1e3);
+        let is_overloaded = overloads.iter().any(|overload| overload.resource.kind() == kind);
+        page.add(&CLUSTER_OVERLOADED, &[kind], u8::from(is_overloaded));
     }
 }
 

@@ -209,6 +209,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     common_net::task::spawn(tasks::outages::run(master.clone()));
     common_net::task::spawn(tasks::reclaim::run(master.clone()));
     common_net::task::spawn(tasks::watch::run(master.clone()));
+    common_net::task::spawn(tasks::overload::run(master.clone()));
     common_net::task::spawn(tasks::schedules::run(master.clone(), delegations.clone()));
     common_net::task::spawn(tasks::lifecycle::run(master.clone(), delegations.clone()));
     common_net::task::spawn(delegations.watch());

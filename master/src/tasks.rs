@@ -9,6 +9,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod membership;
 mod minutes;
 pub(crate) mod outages;
+pub(crate) mod overload;
 pub(crate) mod reclaim;
 pub(crate) mod repair;
 pub(crate) mod schedules;

@@ -56,8 +56,9 @@ pub async fn report(
         let Some(figures) = server.monitor.load_figures(index, server.config.scrub_period_s) else {
             continue;
         };
-        let scrub_per_mille = Late(server.monitor.scrub_per_mille(index).filter(|_| may_send_late));
-        let request = StoreRequest::Figures { store, session, figures, scrub_per_mille };
+        let late = (server.monitor.scrub_per_mille(index), Late(server.monitor.disk_times(index)));
+        let scrub_and_disk = if may_send_late { Late(late) } else { Late::default() };
+        let request = StoreRequest::Figures { store, session, figures, scrub_and_disk };
         let answer = ask(&server.masters, &request, REPORT_TIMEOUT).await;
         if matches!(answer, Err(Unanswered::Refused(refusal)) if refusal.code == Code::BadBody) {
             pause = UNSUPPORTED_PAUSE;

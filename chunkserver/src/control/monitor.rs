@@ -8,7 +8,7 @@ use crate::shard::ShardReport;
 use crate::shard::counters::DISK_OPS;
 use chunkserver_core::io::ScrubCursor;
 use common::metrics::*;
-use common::wire::figures::StoreFigures;
+use common::wire::figures::{DiskTimes, StoreFigures};
 use common::wire::slow::SlowRequest;
 use common::{SessionId, StoreId, Time};
 use common_net::http::{self, Routes};
@@ -149,6 +149,11 @@ impl Monitor {
         self.0.lock()[store].report.map(|report| report.stats.scrub_per_mille)
     }
 
+    /// How busy the disk of a store has been, once the store has reported.
+    pub fn disk_times(&self, store: usize) -> Option<DiskTimes> {
+        self.0.lock()[store].report.map(|report| report.stats.disk_times)
+    }
+
     /// The requests that took long and that no earlier call has returned.
     pub fn slow_requests(&self, store: usize) -> Vec<SlowRequest> {
         let mut stores = self.0.lock();
@@ -221,6 +226,8 @@ fn export(page: &mut Page, id: &str, report: &ShardReport) {
     for (op, times) in DISK_OPS.into_iter().zip(&counters.disk_times) {
         page.add_histogram(&STORE_DISK_TIME, &[id, op], times);
     }
+    page.add(&STORE_DISK_BUSY, &[id], stats.disk_times.busy_us as f64 / 1e6);
+    page.add(&STORE_DISK_QUEUED, &[id], stats.disk_times.queued_us as f64 / 1e6);
     page.add_histogram(&STORE_BATCH, &[id], &stats.batch_sizes);
     page.add(&STORE_DISK_OLDEST, &[id], report.health.stalled_ms as f64 / 1e3);
     page.add(&STORE_DISK_ERRORS, &[id], counters.disk_errors);

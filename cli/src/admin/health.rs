@@ -30,6 +30,12 @@ fn format_problem(problem: &Problem) -> String {
     format!("{severity} {code} for {age}{new}: {items}. {remedy}")
 }
 
+/// Whether a problem makes the command fail. A burst of load does not, since everything works meanwhile, and
+/// scripts wait for success before they go on.
+fn is_failure(problem: &Problem) -> bool {
+    !problem.is(ProblemCode::Overloaded) || problem.ms >= NEW_PROBLEM_MS
+}
+
 fn as_json(problem: &Problem) -> Value {
     let Problem { code, severity, items, count, ms, remedy } = problem;
     let severity = severity.text();
@@ -89,10 +95,10 @@ pub async fn run(config: Config, lasting: u64, ignored: &[ProblemCode], json: bo
     let mut report = client.health_report().await?;
     let left_out = select_problems(&mut report.problems, lasting, ignored);
     report.problems.iter().for_each(|problem| print_as(json, &as_json(problem), format_problem(problem)));
-    if !report.problems.is_empty() {
+    if report.problems.iter().any(is_failure) {
         return Err(AlreadyPrinted.into());
     }
-    if json {
+    if json || !report.problems.is_empty() {
         return Ok(());
     }
     println!("{}", left_out.unwrap_or_else(|| healthy_summary(&report)));
@@ -165,6 +171,22 @@ mod tests {
         let line = select_problems(&mut problems, 2, &[ProblemCode::QuotaFull]).unwrap();
         assert!(line.ends_with("1 ignored and 1 newer"), "{line}");
         assert_eq!(Vec::from_iter(problems.iter().map(|problem| &*problem.code)), ["OF_A_LATER_BUILD"]);
+    }
+
+    #[test]
+    fn only_an_overload_has_to_last_before_the_command_fails() {
+        let fails = |code: &str, ms| {
+            let (items, remedy) = Default::default();
+            is_failure(&Problem {
+                code: code.into(),
+                severity: Severity::Warning,
+                items,
+                count: 1,
+                ms,
+                remedy,
+            })
+        };
+        assert!(!fails("OVERLOADED", 59_999) && fails("OVERLOADED", 60_000) && fails("STORE_DOWN", 0));
     }
 
     #[test]

@@ -45,6 +45,8 @@ pub enum Admin {
     Status,
     /// Show problems of the cluster, and what to do about each; exits with 1 if there are any
     ///
+    /// OVERLOADED changes the exit status only when it has lasted for a minute.
+    ///
     /// JSON, one object per problem: `code`, `severity` (`warning`, `critical`), `items` (the first that are
     /// affected, at most ten), `count`, `ms` (for how long the leader has seen it), `remedy`.
     #[command(

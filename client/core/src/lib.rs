@@ -21,6 +21,7 @@ pub mod replica_choice;
 mod request_counter;
 mod retry;
 pub mod store_window;
+pub mod stream_meter;
 pub mod strip_choice;
 pub mod write_behind;
 mod write_numbers;

@@ -3,8 +3,10 @@
 
 use super::ChunkIo;
 use crate::support::boot_time::boot_time;
+use crate::support::request_counts::MeasuredTransfer;
 use crate::support::user::current_user;
 use client_core::store_window::{Place, StoreLoad, StoreWindow, Traffic};
+use client_core::stream_meter::Transfer;
 use common::{ChunkHandle, Span, StoreId};
 use common_net::NetError;
 use std::collections::HashMap;
@@ -26,6 +28,7 @@ pub(super) struct Turn {
     key: Key,
     place: Option<Place>,
     is_delivered: bool,
+    measured: Option<MeasuredTransfer>,
 }
 
 impl StoreWindows {
@@ -34,7 +37,7 @@ impl StoreWindows {
     }
 
     fn turn(&self, key: Key, place: Place) -> Turn {
-        Turn { windows: self.clone(), key, place: Some(place), is_delivered: false }
+        Turn { windows: self.clone(), key, place: Some(place), is_delivered: false, measured: None }
     }
 
     /// `None` if the store has fallen silent meanwhile.
@@ -90,6 +93,9 @@ impl StoreWindows {
 impl Turn {
     pub fn on_delivered(mut self) {
         self.is_delivered = true;
+        if let Some(measured) = self.measured.take() {
+            measured.on_delivered();
+        }
     }
 
     /// After a timeout, the requests that wait behind this one fail, too.
@@ -137,12 +143,23 @@ impl ChunkIo {
         bytes: usize,
     ) -> Result<Turn, NetError> {
         let began = Instant::now();
-        let round_trip = self.conns.round_trip(&[store]).time();
-        let turn = self.windows.enter((store, traffic), chunk, bytes as u64, round_trip).await;
-        turn.ok_or_else(|| NetError::Timeout {
+        let round_trip = self.conns.round_trip(&[store]);
+        // The delay of a slow link grows with its load, so it belongs to the wait.
+        let distance = round_trip.behind(Duration::ZERO).time();
+        let measured = self.masters.counts().measure(Transfer {
+            chunk,
+            store,
+            is_write: traffic != Traffic::Reads,
+            bytes: bytes as u64,
+            round_trip: Span(distance.as_nanos() as u64),
+        });
+        let turn = self.windows.enter((store, traffic), chunk, bytes as u64, round_trip.time()).await;
+        let mut turn = turn.ok_or_else(|| NetError::Timeout {
             addr: store.to_string(),
             ms: began.elapsed().as_millis() as u64,
-        })
+        })?;
+        turn.measured = Some(measured);
+        Ok(turn)
     }
 }
 

@@ -1,7 +1,9 @@
-//! Tells the leader how much this client reads and writes, which the masters do not see otherwise.
+//! Tells the leader how much this client reads and writes, and how long it waits for that. The masters do not
+//! see it otherwise.
 
 use super::Masters;
 use common::Code;
+use common::wire::Late;
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::figures::clients::{ACTIVITY_REPORT_MS, Activity, IoCounts, Process};
 use common_net::Wait;
@@ -65,7 +67,8 @@ impl Masters {
     /// Sends a report if one is due. An unanswered report is not repeated, since it would be stale.
     async fn report_activity(&self, is_due: impl FnOnce(IoCounts) -> bool) -> Option<MasterReply> {
         let counts = self.reported_counts.take_increase(self.counts.totals(), is_due)?;
-        let request = MasterRequest::Activity(Activity { process: process_info(), counts });
+        let waits = Late(self.counts.take_waits());
+        let request = MasterRequest::Activity(Activity { process: process_info(), counts, waits });
         self.group.ask(&request, Wait::Short, Instant::now() + REPORT_EVERY).await.ok()
     }
 

@@ -1,9 +1,12 @@
 //! Counts the requests that a client sends to servers, by kind, and the bytes that it reads and writes.
 
+use super::boot_time::boot_time;
+use client_core::stream_meter::{StreamMeter, Transfer};
 use common::wire::client_chunk::ClientChunk;
 use common::wire::client_master::{MasterRequest, Mutation};
-use common::wire::figures::clients::IoCounts;
+use common::wire::figures::clients::{IoCounts, StreamWaits};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 /// The receivers and the kinds, in the order of `Kind`.
 const KIND_LABELS: [(&str, &str); 9] = [
@@ -36,6 +39,25 @@ pub(crate) struct RequestCounts {
     requests: [AtomicU64; KIND_LABELS.len()],
     read_bytes: AtomicU64,
     written_bytes: AtomicU64,
+    streams: Arc<Mutex<StreamMeter>>,
+}
+
+pub(crate) struct MeasuredTransfer {
+    streams: Arc<Mutex<StreamMeter>>,
+    transfer: Transfer,
+    is_delivered: bool,
+}
+
+impl MeasuredTransfer {
+    pub fn on_delivered(mut self) {
+        self.is_delivered = true;
+    }
+}
+
+impl Drop for MeasuredTransfer {
+    fn drop(&mut self) {
+        self.streams.lock().expect("never poisoned").on_ended(boot_time(), &self.transfer, self.is_delivered);
+    }
 }
 
 impl RequestCounts {
@@ -68,6 +90,17 @@ impl RequestCounts {
 
     pub fn add_written(&self, bytes: u64) {
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Measures the wait of a request's stream, until the result is dropped.
+    pub fn measure(&self, transfer: Transfer) -> MeasuredTransfer {
+        self.streams.lock().expect("never poisoned").on_begun(boot_time(), &transfer);
+        MeasuredTransfer { streams: self.streams.clone(), transfer, is_delivered: false }
+    }
+
+    /// The waits of streams since the last call.
+    pub fn take_waits(&self) -> StreamWaits {
+        self.streams.lock().expect("never poisoned").take(boot_time())
     }
 
     pub fn totals(&self) -> IoCounts {

@@ -4,7 +4,7 @@ pub mod condition;
 pub mod store_table;
 
 use super::access::AccessList;
-use super::figures::StoreFigures;
+use super::figures::{DiskTimes, StoreFigures};
 use super::frame::Kind;
 use super::slow::SlowRequest;
 use super::strips::{CodedConfig, JobPart, JobReport, RememberedCluster, ReportedStrip};
@@ -353,8 +353,8 @@ pub enum StoreRequest {
         store: StoreId,
         session: SessionId,
         figures: StoreFigures,
-        /// How much of the scrub's present pass is done, in thousandths.
-        scrub_per_mille: Late<Option<u16>>,
+        /// How much of the scrub's present pass is done, in thousandths, and how busy the disk is.
+        scrub_and_disk: Late<(Option<u16>, Late<Option<DiskTimes>>)>,
     },
     /// Reads and writes that took long. Each is reported once. Masters of earlier versions answer `BadBody`.
     SlowRequests { store: StoreId, requests: Vec<SlowRequest> },

@@ -41,6 +41,19 @@ pub struct StoreFigures {
     pub scrub_period_ms: u64,
 }
 
+/// How a store's disk has spent its time: counters since the store was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct DiskTimes {
+    /// The operations that have ended.
+    pub ops: u64,
+    /// The time in which the disk had any operation.
+    pub busy_us: u64,
+    /// The times of all operations at the disk, added up.
+    pub running_us: u64,
+    /// The times of all operations in the store's queue before the disk, added up. Background work is left out.
+    pub queued_us: u64,
+}
+
 /// The scrub of a store, according to its last report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StoreScrub {

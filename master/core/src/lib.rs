@@ -29,7 +29,7 @@ pub use image::{backup, disk_budget};
 pub use leader::failure_detector::{FailureDetector, FailureKind, StoreLiveness, Verdict};
 pub use leader::health::conditions::StoreConditions;
 pub use leader::health::quotas::{QuotaUse, WATCHED_QUOTAS_MAX};
-pub use leader::health::{CORRUPTION_WINDOW_MS, HealthCheck, LeaderView, MasterView, findings};
+pub use leader::health::{CORRUPTION_WINDOW_MS, HealthCheck, LeaderView, MasterView, findings, overload};
 pub use leader::members;
 pub use metadata::Metadata;
 pub use ops::recovery;

@@ -3,13 +3,15 @@
 //! stores report to it.
 
 use crate::leader::Leader;
+use common::metrics::Histogram;
 use common::problem::ProblemCode;
 use common::wire::chunk_master::condition::{FaultRecord, OutageCause, StoreCondition};
 use common::wire::health::events::EventNote;
 use common::{ChunkHandle, Epoch, StoreId};
 use master_core::members::{Member, Standing};
+use master_core::overload::OverloadWatch;
 use master_core::{HealthCheck, LeaderView, MasterView, Metadata, StoreConditions};
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -81,6 +83,8 @@ struct Observed {
     out_of_service: BTreeSet<StoreId>,
     /// What stores have reported about themselves.
     conditions: StoreConditions,
+    overload: OverloadWatch,
+    longest_waits: Histogram,
     /// Stores that refuse the masters as outdated, and when they first and last said so.
     refusing: BTreeMap<StoreId, (Instant, Instant)>,
     /// Copies that did not match their checksums.
@@ -145,6 +149,20 @@ impl Observations {
             let chunk = state.storage().chunk(*handle).filter(|chunk| chunk.code().is_none());
             chunk.is_some_and(|chunk| chunk.epoch == *epoch || state.storage().jobs().contains_key(handle))
         });
+    }
+
+    /// The longest time for which a client has waited for its turn at this master in the last second.
+    pub fn on_longest_wait(&self, wait: Duration) {
+        self.0.lock().longest_waits.add_time(wait.as_micros() as u64);
+    }
+
+    pub fn longest_waits(&self) -> Histogram {
+        self.0.lock().longest_waits
+    }
+
+    /// For what clients wait. The caller must not take the lock of the state while it holds this.
+    pub fn overload(&self) -> MappedMutexGuard<'_, OverloadWatch> {
+        MutexGuard::map(self.0.lock(), |observed| &mut observed.overload)
     }
 
     /// The conversion of a chunk in this epoch has found that two replicas have different data.
@@ -272,6 +290,7 @@ impl Observations {
             clock_doubt: leader.clock.doubt(),
             term_age_ms: led_ms,
             unreachable_stores,
+            overloads: observed.overload.overloads(leader.now()),
             down_ms: down.map(|id| (id, observed.down_stores.get(&id).map_or(0, elapsed_ms))).collect(),
             out_of_service: observed.out_of_service.clone(),
             refusing_ms: observed.refusing.iter().map(|(id, (first, _))| (*id, elapsed_ms(first))).collect(),

@@ -206,13 +206,17 @@ impl StoreRequests {
             StoreRequest::Corrupt { store, handle, epoch } => {
                 self.replace_corrupt_replica(store, handle, epoch, true).await?
             }
-            StoreRequest::Figures { store, session, figures, scrub_per_mille } => {
+            StoreRequest::Figures { store, session, figures, scrub_and_disk } => {
                 if self.read(|state| Ok(state.storage().stores().session_of(store))).await? != Some(session) {
                     return Err(refused(Refusal::new(Code::NotInSession, store)));
                 }
                 self.leader
                     .decide(|leadership, _, _| leadership.on_copied_bytes(store, figures.copied_bytes));
-                self.master.load_histories.add(store, figures, scrub_per_mille.0, Instant::now());
+                let (scrub_per_mille, disk) = scrub_and_disk.0;
+                self.master.load_histories.add(store, figures, scrub_per_mille, Instant::now());
+                if let Some(times) = disk.0 {
+                    self.leader.observations.overload().on_disk_times(self.leader.now(), store, times);
+                }
                 StoreReply::Done
             }
             StoreRequest::SlowRequests { requests, .. } if requests.iter().any(SlowRequest::is_too_long) => {

@@ -4,15 +4,18 @@ use common::limits::LIST_PAGE_MAX;
 use common::wire::Caller;
 use common::wire::access::PlainCaller;
 use common::wire::figures::clients::{
-    Activity, CLIENT_LOAD_SECONDS, ClientLoad, IoCounts, LISTED_CLIENTS_MAX, Process,
+    Activity, CLIENT_LOAD_SECONDS, ClientLoad, IoCounts, LISTED_CLIENTS_MAX, Process, STORE_WAITS_MAX,
+    StreamWaits,
 };
 use common::wire::health::events::one_line;
-use common::{PeerIdentity, Principal};
+use common::{PeerIdentity, Principal, Span};
 use common_net::Peer;
 use master_core::events::ClientTally;
+use master_core::overload::{ClientReport, Consumer};
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -23,6 +26,11 @@ const PROCESS_TEXT_MAX: usize = 64;
 
 /// Stands for the address of a caller on this master's machine.
 const LOCAL_HOST_LABEL: &str = "the leader's host";
+
+/// How reports name a caller's host. `None` is this master's machine.
+pub fn host_label(host: Option<IpAddr>) -> String {
+    host.map_or(LOCAL_HOST_LABEL.into(), |host| host.to_canonical().to_string())
+}
 
 /// A ring buffer of per-second counts, each tagged with its second.
 #[derive(Clone, Copy, Default)]
@@ -59,6 +67,8 @@ struct ConnectionUsage {
     /// The load that no `ClientTally` has yet.
     untallied: IoCounts,
     process: Option<Process>,
+    /// When the last activity report arrived, and what it said.
+    last_report: Option<(Instant, IoCounts, StreamWaits)>,
 }
 
 impl ConnectionUsage {
@@ -79,12 +89,25 @@ impl PeerConn {
     }
 
     /// Records a client's activity report.
-    pub fn on_activity(&self, Activity { process, counts }: Activity, received: Instant) {
+    pub fn on_activity(&self, Activity { process, counts, waits }: Activity, received: Instant) {
         let [program, host, build] = [process.program, process.host, process.build]
             .map(|text| one_line(&text).chars().take(PROCESS_TEXT_MAX).collect());
         let mut usage = self.usage.lock();
         usage.process = Some(Process { program, host, build, pid: process.pid });
-        usage.add((received - self.clock_origin).as_secs(), IoCounts { master_requests: 0, ..counts });
+        let counts = IoCounts { master_requests: 0, ..counts };
+        usage.add((received - self.clock_origin).as_secs(), counts);
+        let stores = waits.0.stores.iter().take(STORE_WAITS_MAX).copied().collect();
+        usage.last_report = Some((received, counts, StreamWaits { stores, ..waits.0 }));
+    }
+
+    /// The client's last activity report, if it belongs to its present load.
+    fn recent_report(&self, now: Instant) -> Option<ClientReport> {
+        let mut usage = self.usage.lock();
+        usage.last_report.take_if(|(at, ..)| (now - *at).as_secs() >= CLIENT_LOAD_SECONDS);
+        let (at, counts, waits) = usage.last_report.clone()?;
+        let (who, host) = self.client()?;
+        let age = Span((now - at).as_nanos() as u64);
+        Some(ClientReport { client: Consumer { who, host }, age, counts, waits })
     }
 
     fn move_load_to(&self, tally: &mut ClientTally) {
@@ -101,7 +124,7 @@ impl PeerConn {
 
     /// The caller's address, without the port.
     pub fn host(&self) -> String {
-        self.peer.addr.map_or(LOCAL_HOST_LABEL.into(), |addr| addr.ip().to_canonical().to_string())
+        host_label(self.peer.addr.map(|addr| addr.ip()))
     }
 
     /// The caller's address, with the port.
@@ -157,6 +180,7 @@ impl Callers {
             meter: LoadMeter::default(),
             untallied: IoCounts::default(),
             process: None,
+            last_report: None,
         });
         let connected = Arc::new(PeerConn { peer: peer.clone(), clock_origin: self.clock_origin, usage });
         let mut table = self.table.lock();
@@ -194,6 +218,11 @@ impl Callers {
         let mut tally = std::mem::take(&mut table.tally);
         table.open.values().for_each(|connected| connected.move_load_to(&mut tally));
         tally
+    }
+
+    /// The last activity reports of the clients that are connected and active.
+    pub fn recent_reports(&self, now: Instant) -> Vec<ClientReport> {
+        self.table.lock().open.values().filter_map(|connected| connected.recent_report(now)).collect()
     }
 
     /// The busiest clients, without their names.
@@ -278,7 +307,7 @@ mod tests {
         let process = Process { program: "a\nb".repeat(99), ..Process::default() };
         let counts =
             IoCounts { master_requests: 999, store_requests: 2, read_bytes: 1 << 16, written_bytes: 0 };
-        mount.connected.on_activity(Activity { process, counts }, at(20));
+        mount.connected.on_activity(Activity { process, counts, waits: Default::default() }, at(20));
         (0..5).for_each(|n| callers.add(&peer(PeerIdentity::Open)).connected.on_request(at(16 + n)));
 
         let weights =

@@ -244,8 +244,9 @@ async fn wait_until_stable(client: &Client, files: &Files) -> anyhow::Result<()>
         ensure!(of_chunk.len() == 3 && config.members.len() == 3, "{config:?} is not on three servers");
     }
     let mut problems = client.health_report().await?.problems;
-    // This drill kills the same servers several times.
-    problems.retain(|problem| !problem.is(ProblemCode::ServersFlapping));
+    // This drill kills the same servers several times, and its load can be too much for a small machine.
+    problems
+        .retain(|problem| !problem.is(ProblemCode::ServersFlapping) && !problem.is(ProblemCode::Overloaded));
     ensure!(problems.is_empty(), "health reports {problems:?}");
     Ok(())
 }

@@ -135,7 +135,9 @@ fn story_of(outcome: &Outcome) -> Story {
         // If the drill injects no faults itself, only the masters' events show failures and repairs.
         let kind = match note.kind {
             _ if !timeline.marks().is_empty()
-                || note.problem_code().is_some_and(ProblemCode::is_about_quota) =>
+                || note
+                    .problem_code()
+                    .is_some_and(|code| code.is_about_quota() || code == ProblemCode::Overloaded) =>
             {
                 "event"
             }

@@ -8,6 +8,7 @@ use crate::store::index::Extent;
 use common::metrics::Histogram;
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::ReportedChunk;
+use common::wire::figures::DiskTimes;
 use common::wire::strips::ReportedStrip;
 use common::{ChunkHandle, Epoch, Serial, StoreId, Time};
 use std::ops::Bound;
@@ -71,6 +72,7 @@ pub struct Stats {
     pub written_bytes: u64,
     /// Numbers of records in the batches of the log.
     pub batch_sizes: Histogram,
+    pub disk_times: DiskTimes,
 }
 
 impl Stats {
@@ -84,6 +86,7 @@ impl Stats {
             log_bytes: store.log.used_bytes(),
             log_position: store.log.acked_position(),
             batch_sizes: store.log.batch_sizes,
+            disk_times: store.queue.times(),
             ..Stats::default()
         }
     }

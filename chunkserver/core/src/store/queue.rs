@@ -17,6 +17,7 @@ use crate::io::{
 };
 use common::limits::{BLOCK_BYTES, RUN_BYTES};
 use common::wire::chunk_chunk::DiskWork;
+use common::wire::figures::DiskTimes;
 use common::{ClientId, Time};
 use depth::{Depth, Slot};
 use meter::{Meter, Metered};
@@ -99,6 +100,7 @@ pub(crate) struct DiskQueue {
     depth: Depth,
     stall: StallClock,
     meter: Option<Meter>,
+    times: DiskTimes,
     /// Reads that are being tried as `ReadCached`, under the same token, and since when. Their end is no
     /// progress, but they can hang.
     cache_tries: BTreeMap<Token, (DiskOp, Class, Time)>,
@@ -110,7 +112,16 @@ pub(crate) struct DiskQueue {
 impl DiskQueue {
     /// Begins a step of the node.
     pub fn set_time(&mut self, now: Time) {
+        let passed_us = (now.0 / 1000).saturating_sub(self.now.0 / 1000);
+        let add = |sum: &mut u64, ops: usize| *sum = sum.saturating_add(passed_us.saturating_mul(ops as u64));
+        add(&mut self.times.busy_us, self.running.len().min(1));
+        add(&mut self.times.running_us, self.running.len());
+        add(&mut self.times.queued_us, self.waiting.awaited_ops());
         self.now = now;
+    }
+
+    pub fn times(&self) -> DiskTimes {
+        self.times
     }
 
     pub fn begin_probes(&mut self) {
@@ -249,6 +260,7 @@ impl DiskQueue {
         }
         if let Some(op) = self.running.remove(&done.token) {
             let took = self.now.since(op.since);
+            self.times.ops += 1;
             self.prober.on_op_done(self.now, took);
             self.stall.on_done(self.now, op.since, done.token, self.is_seeking());
             if let Some((meter, metered)) = self.meter.as_mut().zip(op.metered) {

@@ -114,7 +114,8 @@ pub fn reported(c: &TestCluster) -> BTreeMap<String, Value> {
     let objects = objects.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let found: BTreeMap<_, _> = objects.map(|o| (o["code"].as_str().unwrap().to_owned(), o)).collect();
     let errors = String::from_utf8_lossy(&out.stderr);
-    assert_eq!(out.status.success(), found.is_empty(), "{errors}");
+    let is_burst = |problem: &Value| problem["code"] == "OVERLOADED" && problem["ms"].as_u64() < Some(60_000);
+    assert_eq!(out.status.success(), found.values().all(is_burst), "{errors}");
     found
 }
 

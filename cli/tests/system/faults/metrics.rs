@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 /// These stay as they are, or need a fault that other tests (`rare_health_problems`, `stores`) or drills
 /// (`disk-slow`) inject, or change only for a moment. Those of erasure coding need more servers
 /// (`erasure_reports`), and those of compaction a full disk (`full_disks`). `parallel::lanes` has lanes.
-const NOT_MOVED: [&str; 22] = [
+/// Waits need an overload (`slow_links`).
+const NOT_MOVED: [&str; 25] = [
     "cairn_store_lanes",
     "cairn_store_lane_connections",
     "cairn_store_lane_moves_total",
@@ -42,6 +43,9 @@ const NOT_MOVED: [&str; 22] = [
     "cairn_store_staged_bytes",
     "cairn_store_moved_bytes_total",
     "cairn_store_stranded_bytes",
+    "cairn_cluster_wait_seconds",
+    "cairn_cluster_overloaded",
+    "cairn_store_disk_queued_seconds_total",
 ];
 /// Time limit for all others to move, on a busy machine.
 const LIMIT: Duration = Duration::from_secs(120);

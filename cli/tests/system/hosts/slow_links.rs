@@ -1,13 +1,19 @@
-//! A mount behind a slow link. It has a network namespace of its own, and token buckets limit both directions.
+//! Clients behind a slow link. They have a network namespace of their own, and token buckets limit both directions.
 
 use super::joining::prepare_network;
+use crate::faults::health::problems;
+use crate::faults::metrics::get;
+use crate::support::cairn;
 use crate::support::mounted_cluster::MountedCluster;
 use crate::support::needs::{Need, require};
+use crate::support::test_cluster::TestCluster;
+use crate::support::wait::until;
 use ops::cluster::{Spec, signal};
 use ops::net::run_tool;
 use std::fs;
 use std::io::{Read, Write};
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// Starts a program on the host behind the link.
@@ -105,4 +111,35 @@ fn each_byte_crosses_a_link_of_10_mbit_once() {
 #[test]
 fn each_byte_crosses_a_link_of_1_mbit_once() {
     check_link(1, 512 << 10);
+}
+
+#[test]
+fn many_streams_on_a_full_link_are_named_as_an_overload_until_they_end() {
+    if !(require(&[Need::Program("tc"), Need::Program("nsenter")]) && prepare_network()) {
+        return;
+    }
+    add_link(8);
+    let c = TestCluster::start_by(&cairn(), Spec { bind: [10, 77, 0, 1].into(), ..Spec::small(1, 3) });
+    // The link needs 100 s to carry this to all readers.
+    c.runtime.block_on(c.client.write("/file", &vec![7; 8 << 20])).unwrap();
+    let mut read = Command::new(THERE[0]);
+    read.arg(THERE[1]).arg(cairn()).arg("--cluster").arg(c.cluster.dir()).args(["cat", "/file"]);
+    let readers = [(); 12].map(|()| read.stdout(Stdio::null()).spawn().unwrap());
+
+    let link = "a link between clients and cs";
+    let found = problems(&c, |found| {
+        found.get("OVERLOADED").is_some_and(|it| it["items"].to_string().contains(link))
+    });
+    assert!(found["OVERLOADED"]["items"].to_string().contains(" at 10.77.0.2 with 100 %"), "{found:?}");
+
+    let http = c.cluster.master_config("m1").unwrap().http.unwrap();
+    let shows = |path, text| get(&http, path).is_some_and(|(_, page)| page.contains(text));
+    until("no metric names the link", || shows("/metrics", "cairn_cluster_overloaded{resource=\"link\"} 1"));
+    until("the dashboard does not name the link", || shows("/", "A link is full"));
+    until("no event names the link", || String::from_utf8_lossy(&c.ok(&["admin", "events"])).contains(link));
+
+    for mut reader in readers {
+        reader.kill().and_then(|()| reader.wait()).unwrap();
+    }
+    problems(&c, |found| !found.contains_key("OVERLOADED"));
 }

@@ -1,7 +1,8 @@
 //! The load of each client. The leader counts the requests that it gets, and clients report what they
 //! exchange with stores.
 
-use crate::Principal;
+use crate::wire::Late;
+use crate::{ChunkHandle, Principal, StoreId};
 use bincode::{Decode, Encode};
 
 /// Interval at which an active client reports its load, in milliseconds.
@@ -10,6 +11,8 @@ pub const ACTIVITY_REPORT_MS: u64 = 2000;
 pub const CLIENT_LOAD_SECONDS: u64 = 6;
 /// Most clients in a `MasterReply::Clients`.
 pub const LISTED_CLIENTS_MAX: usize = 1000;
+/// Most entries in `StreamWaits::stores`.
+pub const STORE_WAITS_MAX: usize = 64;
 
 /// Requests and bytes within some time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -71,6 +74,32 @@ pub struct Activity {
     pub process: Process,
     /// The load since the previous report. The leader ignores `master_requests`, since it counts them itself.
     pub counts: IoCounts,
+    /// All builds that know this report accept late fields.
+    pub waits: Late<StreamWaits>,
+}
+
+/// How long a client's streams have waited since its previous report. A stream is a chunk with unfinished
+/// requests, and it waits from one answer to the next.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct StreamWaits {
+    /// The time since the previous report.
+    pub period_ms: u32,
+    /// The entries with the most waiting.
+    pub stores: Vec<StoreWait>,
+}
+
+/// The waits for the answers to a client's reads from one store, or to its writes that begin there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct StoreWait {
+    pub store: StoreId,
+    /// For writes, the chunk with the longest wait. Its other replicas can be the cause. `None` for reads.
+    pub written: Option<ChunkHandle>,
+    /// The length of a typical wait. Each one counts by its length, so many short ones do not hide the long ones.
+    pub typical_ms: u32,
+    /// All waits together. Divided by the period, this is the number of streams.
+    pub total_ms: u32,
+    /// The `IoCounts::load_score` of the answered requests.
+    pub load_score: u32,
 }
 
 /// The load of a process that is connected to the leader. Callers that have sent no `Activity` (short

@@ -9,6 +9,7 @@ pub(crate) mod conditions;
 pub mod findings;
 mod flapping;
 mod next_failure;
+pub mod overload;
 pub(crate) mod quotas;
 mod racks;
 mod sick_stores;
@@ -74,6 +75,8 @@ pub struct LeaderView {
     pub term_age_ms: u64,
     /// The stores that clients have lately reported as unreachable.
     pub unreachable_stores: Vec<super::UnreachableStore>,
+    /// The resources for which clients wait long.
+    pub overloads: Vec<overload::Overload>,
     /// How long each store that is not live has been down, including stores that are declared lost.
     pub down_ms: BTreeMap<StoreId, u64>,
     /// Stores that went out of service by themselves, because their disk had failed or was stalled.
@@ -255,6 +258,7 @@ impl<'a> HealthCheck<'a> {
         problems.extend(master_problems(view));
         problems.extend(self.store_problems(view));
         problems.extend(self.unreachable_stores(view));
+        problems.extend(self.overload_problem(view));
 
         // More servers or space are no remedy while stores stay away from the masters.
         if view.refusing_ms.is_empty() {

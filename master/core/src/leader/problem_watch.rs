@@ -120,9 +120,10 @@ impl ProblemWatch {
             }
         }
 
-        // One tenant can fill many quotas. Masters of every build evict the events of one actor together, so
-        // with an actor these cannot push others out.
-        for note in notes.iter_mut().filter(|note| note.problem_code() == Some(ProblemCode::QuotaFull)) {
+        // One tenant can fill many quotas, or cause many overloads. Masters of every build evict the events of
+        // one actor together, so with an actor these cannot push others out.
+        let is_of_tenant = |code| matches!(code, ProblemCode::QuotaFull | ProblemCode::Overloaded);
+        for note in notes.iter_mut().filter(|note| note.problem_code().is_some_and(is_of_tenant)) {
             note.actor = Subject::AllMasters.to_string();
         }
 

@@ -120,6 +120,22 @@ fn a_busy_disk_gets_few_reads_and_the_log_at_once_and_never_stalls() {
 }
 
 #[test]
+fn the_time_in_the_queue_counts_only_for_the_operations_of_clients() {
+    for (class, queued_us) in [(Class::Read(1), 5000 + 10_000), (Class::Copy, 0)] {
+        let mut rig = Rig::new();
+        let before = rig.store.queue.times().ops;
+        (0..SEEKING_TURNS_MAX + 2).for_each(|_| _ = rig.read(class));
+        rig.end_step();
+        while !rig.at_disk.is_empty() {
+            rig.complete(0);
+        }
+        rig.store.queue.set_time(rig.now + Span::from_ms(1000));
+        let times = rig.store.queue.times();
+        assert_eq!((times.ops - before, times.busy_us, times.queued_us), (10, 50_000, queued_us));
+    }
+}
+
+#[test]
 fn one_operation_that_hangs_soon_stops_all_progress() {
     let mut rig = Rig::with_reads(128);
     while rig.at_disk.len() > 1 {

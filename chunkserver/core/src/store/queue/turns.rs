@@ -27,6 +27,8 @@ pub(super) struct Turns {
     /// No list is empty.
     waiting: BTreeMap<Class, VecDeque<DiskOp>>,
     shares: [Share; 3],
+    /// The number of waiting operations that are no background work.
+    awaited_ops: usize,
 }
 
 fn share_of(class: Class) -> usize {
@@ -37,9 +39,19 @@ fn share_of(class: Class) -> usize {
     }
 }
 
+/// How many of these operations of a class are no background work.
+fn awaited(class: Class, ops: usize) -> usize {
+    if class.is_background() { 0 } else { ops }
+}
+
 impl Turns {
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
+    }
+
+    /// The number of waiting operations that are no background work.
+    pub fn awaited_ops(&self) -> usize {
+        self.awaited_ops
     }
 
     pub fn tokens(&self) -> impl Iterator<Item = Token> {
@@ -52,18 +64,24 @@ impl Turns {
             self.shares[share_of(class)].classes.push_back(class);
         }
         ops.push_back(op);
+        self.awaited_ops += awaited(class, 1);
     }
 
     pub fn remove(&mut self, class: Class, token: Token) -> Option<DiskOp> {
         let ops = self.waiting.get_mut(&class)?;
         let index = ops.iter().position(|op| op.token == token)?;
-        if ops.len() > 1 { ops.remove(index) } else { self.take_class(class).pop_front() }
+        if ops.len() == 1 {
+            return self.take_class(class).pop_front();
+        }
+        self.awaited_ops -= awaited(class, 1);
+        ops.remove(index)
     }
 
     /// Removes all operations of a class.
     pub fn take_class(&mut self, class: Class) -> VecDeque<DiskOp> {
         let Some(ops) = self.waiting.remove(&class) else { return VecDeque::new() };
         self.shares[share_of(class)].classes.retain(|other| *other != class);
+        self.awaited_ops -= awaited(class, ops.len());
         ops
     }
 
@@ -78,6 +96,7 @@ impl Turns {
         let class = share.classes.pop_front()?;
         let ops = self.waiting.get_mut(&class).expect("each listed class has operations");
         let turn = if is_seeking { take_run(ops) } else { ops.drain(..1).collect() };
+        self.awaited_ops -= awaited(class, turn.len());
         if ops.is_empty() {
             self.waiting.remove(&class);
         } else {
