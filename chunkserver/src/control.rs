@@ -4,6 +4,7 @@
 //! This thread sends the heartbeats of all stores, so it never waits for a disk. It reaches a data directory
 //! only through its `DirThreads`.
 
+mod background_cap;
 pub(crate) mod callers_file;
 pub(crate) mod certificate;
 mod condition;

@@ -3,6 +3,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod backup;
+pub(crate) mod caps;
 pub(crate) mod certificates;
 pub(crate) mod chunks;
 pub(crate) mod diag;
@@ -67,6 +68,7 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
         | Admin::Slow { .. } => {
             unreachable!("these make their own connections")
         }
+        Admin::Background(wish) => caps::of_background(client, wish, json).await,
         Admin::AcceptSize { undo } => health::accept_size(&client, undo, json).await,
         Admin::Servers => stores::run(&client, json).await,
         Admin::Top { once, clients } => top::run(&client, top::Options { once, clients, json }).await,

@@ -7,6 +7,7 @@
 pub(crate) mod activity;
 pub(crate) mod adoption;
 pub(crate) mod backup;
+mod caps;
 pub(crate) mod certificates;
 pub(crate) mod directories;
 pub(crate) mod health;

@@ -6,6 +6,7 @@
 
 mod batch_buffer;
 mod batches;
+pub(crate) mod caps;
 mod configs;
 pub(crate) mod connections;
 pub(crate) mod control;
@@ -27,6 +28,7 @@ pub(crate) mod writer_ids;
 use crate::masters::store_table::StoreTableCopy;
 use crate::masters::{Masters, unpack};
 use crate::{Config, Result};
+use caps::Caps;
 use client_core::replica_choice::RunChoices;
 use client_core::{HedgeBudget, HedgeDelay, RetryAction, SpareWindow, retry_action};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply, LimitedRequest};
@@ -113,6 +115,7 @@ pub struct RepeatedRequests {
 pub(crate) struct ChunkIo {
     config: Arc<Config>,
     masters: Arc<Masters>,
+    caps: Arc<Caps>,
     conns: Arc<StoreConns>,
     store_table: StoreTableCopy,
     configs: SharedConfigs,
@@ -136,6 +139,7 @@ impl ChunkIo {
         let introduction = masters.introduction().clone();
         let certificate = masters.certificate().clone();
         ChunkIo {
+            caps: Arc::new(Caps::new(masters.clone())),
             conns: Arc::new(StoreConns::new(introduction, certificate, masters.group().distances().clone())),
             store_table: StoreTableCopy::default(),
             configs: SharedConfigs::default(),
@@ -164,6 +168,10 @@ impl ChunkIo {
     /// The ids under which this client writes.
     pub fn writer(&self) -> &WriterIdentity {
         &self.writer
+    }
+
+    pub fn caps(&self) -> &Arc<Caps> {
+        &self.caps
     }
 
     pub fn conns(&self) -> &StoreConns {

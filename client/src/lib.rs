@@ -34,6 +34,7 @@ pub use admin::Admin;
 pub use admin::adoption::SpaceLack;
 pub use admin::backup::Backup;
 pub use admin::certificates::Security;
+pub use common::wire::caps::{Cap, CapItem, Capped};
 pub use common::wire::chunk_master::StoreDetails;
 pub use common::wire::client_master::{
     Attr, ChunkReport, DrainItem, Entry, FileKind, Health, LockItem, Loss, MaintenanceItem, MasterChange,
@@ -173,6 +174,8 @@ impl Client {
         Box::pin(async move {
             let client = Client::unconnected(config, waits)?;
             client.stores().await?;
+            // The answer arrives while the program looks up its first file.
+            client.inner.io.caps().check_if_due();
             Ok(client)
         })
     }

@@ -223,4 +223,7 @@ features! {
     LifecycleForms = 15,
     /// The masters accept `Mutation::DrainStore`.
     StoreDrains = 15,
+
+    /// Clients, S3 keys and background work can have caps.
+    Caps = 16,
 }

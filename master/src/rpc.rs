@@ -11,6 +11,7 @@ mod authorizer;
 mod backup;
 mod caches;
 mod capabilities;
+mod caps;
 mod chunkserver;
 mod client;
 mod client_ids;
@@ -22,6 +23,7 @@ mod locks;
 mod members;
 mod mutations;
 mod reader;
+mod request_caps;
 mod slow;
 mod stops;
 mod turns;
@@ -38,6 +40,7 @@ use admin::Reports;
 use authorizer::Authorizer;
 use backup::BackupRequests;
 use caches::CacheRequests;
+use caps::CapRequests;
 use chunkserver::StoreRequests;
 use common::wire::Caller;
 use common::wire::chunk_master::{StoreReply, StoreRequest};
@@ -52,6 +55,7 @@ use locks::LockRequests;
 use members::GroupChanges;
 use mutations::Mutations;
 use reader::StateReader;
+use request_caps::RequestCaps;
 use slow::{RequestTimes, SlowRequests};
 use std::sync::Arc;
 use std::time::Instant;
@@ -77,6 +81,8 @@ pub struct Rpc {
     reports: Reports,
     backups: BackupRequests,
     caches: CacheRequests,
+    caps: CapRequests,
+    request_caps: Arc<RequestCaps>,
     differences: DifferenceRequests,
     stops: PlannedStops,
     stores: StoreRequests,
@@ -103,6 +109,8 @@ impl Rpc {
             reports: Reports::new(&master),
             backups: BackupRequests::new(&master),
             caches: CacheRequests::new(&master),
+            caps: CapRequests::new(&master),
+            request_caps: Arc::new(RequestCaps::new(master.leader.clone())),
             differences: DifferenceRequests::new(&master, delegations.clone()),
             stops: PlannedStops::new(&master, auditor.clone(), group.clone()),
             stores: StoreRequests::new(&master, authorizer.clone(), slow.clone(), last_entry),
@@ -153,7 +161,13 @@ impl Handler for RequestHandler {
     }
 
     fn schedule(&self, state: &mut Connection, frame: &Frame) -> Schedule {
-        state.pace.schedule(&self.0.leader, frame)
+        match state.pace.schedule(&self.0.leader, frame) {
+            Schedule::InTurn => {
+                let hold = self.0.request_caps.hold(&state.guard.connected.peer.identity, frame);
+                hold.map_or(Schedule::InTurn, Schedule::After)
+            }
+            other => other,
+        }
     }
 
     fn is_listing(&self, frame: &Frame) -> bool {

@@ -6,6 +6,7 @@ pub(crate) mod checksum;
 pub(crate) mod chunked;
 pub(crate) mod hashing;
 
+use crate::auth::caps::Payer;
 use crate::auth::signature::PayloadAuth;
 use crate::http::error::{Kind, Result};
 use crate::http::limits::MemoryBudget;
@@ -26,11 +27,12 @@ pub struct RawBody {
     incoming: Incoming,
     pub received_bytes: u64,
     has_ended: bool,
+    payer: Payer,
 }
 
 impl RawBody {
-    pub fn new(incoming: Incoming) -> RawBody {
-        RawBody { has_ended: false, incoming, received_bytes: 0 }
+    pub fn new(incoming: Incoming, payer: Payer) -> RawBody {
+        RawBody { has_ended: false, incoming, received_bytes: 0, payer }
     }
 
     pub fn has_ended(&self) -> bool {
@@ -43,6 +45,7 @@ impl RawBody {
             let broken = |error| Kind::IncompleteBody.because(format!("the body is not complete: {error}"));
             if let Ok(data) = frame.map_err(broken)?.into_data() {
                 self.received_bytes += data.len() as u64;
+                self.payer.pay_bytes(data.len()).await;
                 return Ok(Some(data));
             }
         }

@@ -1,6 +1,7 @@
 //! Runs the checks common to all requests, and then calls the operation.
 
 use crate::GatewayState;
+use crate::auth::caps::Payer;
 use crate::auth::signature::{PayloadAuth, Signature, v4_required_error};
 use crate::body::RawBody;
 use crate::http::answer::{Answer, AnswerBody, Content};
@@ -43,11 +44,14 @@ pub async fn handle_request(
     let is_head = parts.method == Method::HEAD;
     let expects = parts.headers.contains_key("expect");
     let origin = parts.headers.get("origin").cloned();
-    let mut body = RawBody::new(body);
-    let result = RequestHandler { connection: &connection, record: &mut record }.run(parts, &mut body).await;
+    let payer = Payer::new(connection.shared.client.clone());
+    let mut body = RawBody::new(body, payer.clone());
+    let result = RequestHandler { connection: &connection, record: &mut record, payer: &payer }
+        .run(parts, &mut body)
+        .await;
     record.received_bytes = body.received_bytes;
     let mut answer = match result {
-        Ok(answer) => answer,
+        Ok(answer) => Answer { content: payer.pay_for(answer.content), ..answer },
         Err(mut error) => {
             if error.kind == Kind::QuotaExceeded {
                 // The masters' message has a path relative to the bucket, so add the bucket.
@@ -76,6 +80,7 @@ pub async fn handle_request(
 struct RequestHandler<'a> {
     connection: &'a Connection,
     record: &'a mut RequestRecord,
+    payer: &'a Payer,
 }
 
 impl RequestHandler<'_> {
@@ -116,6 +121,8 @@ impl RequestHandler<'_> {
             check_write_access(&s3_key)?;
         }
         check_target(op, &head, &target)?;
+        // A request waits for its cap before it takes a place that other keys could use.
+        self.payer.pay_request(s3_key.client).await;
         let has_secret = head.header("authorization").is_some();
         let memory = self.admit(if has_secret {
             Caller::KeyOwner(s3_key.client)
@@ -136,6 +143,7 @@ impl RequestHandler<'_> {
         check_target(op, &head, &target)?;
         let memory = self.admit(Caller::Anonymous(self.connection.peer.ip()))?;
         let s3_key = public::key_for_read(shared, &target).await?;
+        self.payer.pay_request(s3_key.client).await;
         let call = OpContext::new(shared.clone(), head, target, s3_key, PayloadAuth::Unsigned, memory);
         Ok(with_sse_header(shared, ops::run(op, call, body).await?))
     }
@@ -167,6 +175,7 @@ impl RequestHandler<'_> {
         check_write_access(&s3_key)?;
         target.check()?;
         let head = fields.to_put_head(&request)?;
+        self.payer.pay_request(s3_key.client).await;
         let memory = self.admit(Caller::Presigned(s3_key.client))?;
         check_features(shared, &head, &target).await?;
         let call = OpContext::new(shared.clone(), head, target, s3_key, PayloadAuth::Unsigned, memory);

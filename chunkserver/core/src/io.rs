@@ -56,6 +56,8 @@ pub enum Input {
     BeginFlowControl,
     /// What the host's link has lately carried for all its programs, in the busier direction.
     HostTraffic { bytes_per_s: u64 },
+    /// The rate at which copies and builds may fetch data from now on; `None` is no limit.
+    BackgroundCap { bytes_per_s: Option<u64> },
     /// The complete set of stores that are declared lost. They never return.
     StoresLost(BTreeSet<StoreId>),
     /// The masters' response to a `MasterQuery`.

@@ -164,6 +164,7 @@ impl Node {
                 self.upkeep.mover.compaction.force(&self.cx)
             }
             Input::DiskHasSpace { segments } => self.cx.store.set_allocatable_segments(segments),
+            Input::BackgroundCap { bytes_per_s } => self.cx.link_share.set_cap(bytes_per_s),
             Input::HostTraffic { .. } | Input::Wake => {}
         }
 

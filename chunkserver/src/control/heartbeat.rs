@@ -44,6 +44,8 @@ pub struct Lease<'a> {
     pub events: &'a mut mpsc::UnboundedReceiver<LeaseEvent>,
     pub disk_error: &'a Mutex<Option<String>>,
     pub heartbeat_now: &'a Notify,
+    /// Notified by each answer that names copies or jobs.
+    pub has_background_work: &'a Notify,
     /// Whether heartbeats include the trailing fields of newer versions (`Late`). True until the masters fail
     /// to decode them, since without these fields the store gets no fences.
     pub sends_late_fields: &'a AtomicBool,
@@ -130,6 +132,9 @@ impl Lease<'_> {
             let Some(stores) = &known.stores else { continue };
             if !self.prepare_for_strips(!answer.jobs.is_empty(), stores).await? {
                 return Ok(());
+            }
+            if !answer.renewal.repairs.is_empty() || !answer.jobs.is_empty() {
+                self.has_background_work.notify_one();
             }
             self.send(Input::HeartbeatAnswered(answer));
             let Some(renewed) = self.wait_for_renewal().await? else { return Ok(()) };

@@ -278,6 +278,9 @@ async fn keep_session(
         let takes_late_fields = &AtomicBool::new(true);
         let reports = load::report(server, shard.store_index, store, session, takes_late_fields);
         let label = config.label_of(shard.store_index);
+        let has_background_work = &Notify::new();
+        let cap =
+            super::background_cap::follow(&server.masters, store, has_background_work, shard.sender.clone());
         let lease = Lease {
             server,
             shard,
@@ -287,10 +290,12 @@ async fn keep_session(
             events: &mut events,
             disk_error: failed,
             heartbeat_now,
+            has_background_work,
             sends_late_fields: takes_late_fields,
         };
         tokio::select! {
             ended = lease.renew() => ended?,
+            never = cap => match never {},
             never = reports => match never {},
             never = details::report_label(&server.masters, store, label) => match never {},
             never = positions.keep_reporting(&server.masters, store, session) => match never {},

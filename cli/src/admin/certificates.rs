@@ -1,16 +1,16 @@
 //! `cairn admin client` and `cairn admin certs`: the members of a cluster with certificates.
 
-use crate::admin::{s3_keys, top};
+use crate::admin::{caps, s3_keys, top};
 use crate::args::{CertsCommand, ClientCommand, DAY_MS, NewClient};
 use crate::support::failures::code_of;
 use crate::support::output::{eprint_line, print_as, print_json, printable};
 use crate::support::paths::follow_path;
 use anyhow::{Context, anyhow, bail, ensure};
-use client::{Client, ClientFile, FileKind, Security};
+use client::{Cap, Client, ClientFile, FileKind, Security};
 use common::wire::access::{MemberItem, Rights, Role};
 use common::wire::figures::clients::ClientLoad;
 use common::wire::path::inode_path;
-use common::{Code, FileId, Principal};
+use common::{ClientNumber, Code, FileId, Principal};
 use ops::files::NewPrivateFile;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,18 +30,12 @@ pub async fn run_client_command(client: &Client, command: ClientCommand, json: b
             keys.iter().for_each(|key| s3_keys::show(key, &roots, json));
             Ok(())
         }
+        ClientCommand::Limit { name: None, .. } => caps::list(client, json).await,
+        ClientCommand::Limit { name: Some(name), bytes, requests, remove } => {
+            caps::of_client(client, &name, Cap { bytes, requests }, remove, json).await
+        }
         ClientCommand::Remove { name, yes } => {
-            let members = client.members().await?;
-            let is_named = |m: &&MemberItem| matches!(m.who, Principal::Client(_)) && m.name == name;
-            let who = match members.iter().find(is_named) {
-                Some(member) => member.who,
-                None => {
-                    let key = client.list_s3_keys(None).await?.into_iter().find(|key| key.name == name);
-                    let key =
-                        key.with_context(|| format!("{name}: no such client; see `cairn admin client list`"));
-                    Principal::Client(key?.client)
-                }
-            };
+            let who = Principal::Client(find_client(client, &name).await?);
             if client.principal() == Some(who) && !yes {
                 bail!(
                     "{name} is the client whose credential file you use: --yes removes it, and ends your own access"
@@ -50,6 +44,19 @@ pub async fn run_client_command(client: &Client, command: ClientCommand, json: b
             remove_member(client, who, &name, json).await
         }
     }
+}
+
+/// The number of the client or S3 key with this name.
+pub async fn find_client(client: &Client, name: &str) -> anyhow::Result<ClientNumber> {
+    let named = client.members().await?.into_iter().find_map(|member| match member.who {
+        Principal::Client(number) if member.name == name => Some(number),
+        _ => None,
+    });
+    if let Some(number) = named {
+        return Ok(number);
+    }
+    let key = client.list_s3_keys(None).await?.into_iter().find(|key| key.name == name);
+    Ok(key.with_context(|| format!("{name}: no such client; see `cairn admin client list`"))?.client)
 }
 
 pub async fn run_certs_command(

@@ -438,6 +438,26 @@ pub enum Admin {
         #[command(subcommand)]
         command: SecurityCommand,
     },
+    /// Show or cap the rate at which each chunkserver fetches data for repairs, drains and erasure coding
+    ///
+    /// The cap applies within a second. It does not apply to a store while that repairs a chunk which one more
+    /// failure would lose, nor to data for which a writer waits.
+    ///
+    /// JSON: `bytes_per_s` (null: no limit); after a change also `cannot_obey` (texts).
+    #[command(
+        after_help = "Examples:\n  cairn admin background --bytes 100MB\n  cairn admin background --remove"
+    )]
+    Background(Background),
+}
+
+#[derive(clap::Args)]
+pub struct Background {
+    /// Bytes per second for each chunkserver: 100MB, 1GiB (units are powers of 1024)
+    #[arg(long, value_parser = bytes)]
+    pub bytes: Option<u64>,
+    /// Remove the cap
+    #[arg(long, conflicts_with = "bytes")]
+    pub remove: bool,
 }
 
 #[derive(Subcommand)]

@@ -25,7 +25,10 @@ const COMMANDS: &CommandGroups = &[
 const ADMIN_COMMANDS: &CommandGroups = &[
     ("Watch the cluster", &["health", "status", "events", "servers", "top", "repair", "locks"]),
     ("Directories and metadata", &["policy", "quota", "empty-trash", "backup"]),
-    ("Servers", &["token", "maintenance", "drain", "master", "accept-size", "accept-loss", "forget"]),
+    (
+        "Servers",
+        &["token", "maintenance", "drain", "background", "master", "accept-size", "accept-loss", "forget"],
+    ),
     ("Access", &["client", "certs", "security"]),
     ("Find the cause of a problem", &["doctor", "diag", "slow", "audit"]),
     ("Other commands", &[]),

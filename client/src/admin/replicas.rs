@@ -52,6 +52,7 @@ impl Client {
         offset: u64,
         len: u32,
     ) -> Result<Vec<bytes::Bytes>> {
+        self.inner.io.caps().pay_bytes(len.into()).await;
         let read = self.inner.io.read_from(config, store, offset, len).await;
         read.map_err(|failure| read_error(config.handle, store, failure))
     }
@@ -67,6 +68,7 @@ impl Client {
         len: u32,
     ) -> Result<Vec<bytes::Bytes>> {
         let msg = ClientChunk::ReadStrip { handle: config.handle, offset, len };
+        self.inner.io.caps().pay_bytes(len.into()).await;
         let read = self.inner.io.request_data(config, store, msg, len).await;
         read.map_err(|failure| read_error(config.handle, store, failure))
     }

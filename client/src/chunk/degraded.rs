@@ -168,6 +168,7 @@ impl StreamedRange {
                 Stage::Client(mut decoding) => {
                     let step = decoding.next_data(&self.io).await;
                     if let Some(data) = self.unless_trouble(decoding.index, step) {
+                        self.io.caps.pay_bytes(data.len() as u64).await;
                         return Some((Ok(vec![data]), Stage::Client(decoding)));
                     }
                     self.resume_at_stores(decoding.index, decoding.chunk.delivered())

@@ -46,6 +46,7 @@ impl ChunkIo {
             let began = Instant::now();
             if self.conns.pending_requests(store, ConnClass::Bulk) > QUEUE_DEPTH_MAX
                 || self.windows.has_streams(store)
+                || !self.caps.check_bytes_are_free()
             {
                 return None;
             }

@@ -21,7 +21,8 @@ use std::time::Duration;
 const LOCATION_WAIT_MAX: Duration = Duration::from_millis(100);
 
 impl ChunkIo {
-    /// Reads a range from the disks of stores on this host, on the calling thread: all of it, or nothing.
+    /// Reads a range from the disks of stores on this host, on the calling thread: all of it, or nothing. This
+    /// thread cannot wait for a cap, so under one it reads nothing.
     pub fn read_spans_directly(
         &self,
         layout: &Layout,
@@ -29,7 +30,7 @@ impl ChunkIo {
         out: &mut [u8],
         uncached: Uncached,
     ) -> LocalRead {
-        if layout.snapshot() != 0 || !self.may_read_directly() {
+        if layout.snapshot() != 0 || !self.may_read_directly() || !self.caps.are_bytes_free() {
             return LocalRead::Not;
         }
         let len = out.len();

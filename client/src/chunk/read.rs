@@ -82,6 +82,9 @@ impl ChunkIo {
             let layout = layout.clone();
             async move {
                 let began = boot_time();
+                if layout.chunks()[span.chunk].config.handle != ChunkHandle::HOLE {
+                    io.caps.pay_bytes(span.len).await;
+                }
                 let parts = match fragment.read_in_batch().await {
                     Some(data) => Ok(vec![data]),
                     None if span.len > LARGE_READ_BYTES.into() => {

@@ -82,10 +82,12 @@ impl ChunkIo {
         offset: Option<u64>,
         data: Bytes,
     ) -> Result<u64> {
+        self.caps.pay_bytes(data.len() as u64).await;
         self.write_with_id(WriteKind::Independent, &AtomicBool::new(false), config, offset, data).await
     }
 
-    /// Like `write_chunk`, for an open file. Sends nothing (more) after `cancel` was set.
+    /// Like `write_chunk`, for an open file, which has paid for the data (`Caps::pay_bytes`). Sends nothing
+    /// (more) after `cancel` was set.
     pub async fn write_cancellable(
         self: &Arc<Self>,
         cancel: &AtomicBool,

@@ -86,6 +86,7 @@ impl Appender {
         self.receipt.check()?;
 
         let data = Bytes::copy_from_slice(record);
+        self.client.inner.io.caps().pay_bytes(data.len() as u64).await;
         loop {
             let mut chunk = self.take_open_chunk().await?;
             if self.has_object_metadata || self.known_mtime.is_old() {

@@ -2,5 +2,6 @@
 
 pub mod fair;
 pub mod progress;
+pub mod rate;
 pub mod shares;
 pub mod window;

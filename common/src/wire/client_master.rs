@@ -1,5 +1,6 @@
 //! Messages between clients (also administrators' commands) and masters.
 
+pub mod caps;
 pub mod differences;
 pub mod snapshots;
 
@@ -420,6 +421,8 @@ pub enum MasterRequest {
     FiguresOf {
         server: crate::ServerId,
     },
+    /// Earlier builds refuse it with `BadBody`.
+    Caps(caps::CapRequest),
 }
 
 impl MasterRequest {
@@ -599,6 +602,7 @@ pub enum MasterReply {
     StoreDrains(Vec<StoreDrainItem>),
     /// The recorded minutes, each with its age in minutes, the oldest first.
     Trends(Vec<(u32, super::figures::trends::MinuteTrend)>),
+    Caps(caps::CapReply),
 }
 
 impl MasterReply {
@@ -612,10 +616,10 @@ impl Message for MasterRequest {
     const KIND: Kind = Kind::MasterRequest;
     super::compile_codec_here!();
 
-    /// Unknown trailing fields must not be ignored in mutations or access requests: the master would log an
-    /// incomplete change, or grant rights without their restriction.
+    /// Unknown trailing fields must not be ignored in mutations, access requests or caps: the master would
+    /// log an incomplete change, or grant rights without their restriction.
     fn can_gain_fields(&self) -> bool {
-        !matches!(self, MasterRequest::Mutate { .. } | MasterRequest::Access(_))
+        !matches!(self, MasterRequest::Mutate { .. } | MasterRequest::Access(_) | MasterRequest::Caps(_))
     }
 }
 impl Message for MasterReply {

@@ -24,6 +24,7 @@ pub mod slow;
 pub mod space;
 pub mod strips;
 
+pub use client_master::caps;
 pub use late::{LATE_FIELDS_RULES, Late};
 
 use crate::limits::{BLOCK_BYTES, PIECE_BYTES_MAX};

@@ -10,6 +10,7 @@
 //! | `MasterRequest` that reads the state | `requests/others.rs` | `Queries::run_query` |
 //! | Another `MasterRequest` | `requests/others.rs` | `Rpc::serve_client` of the master |
 //! | `AccessRequest` | `requests/others.rs` | `AccessRequests::on_access_request` of the master |
+//! | `CapRequest` | `requests/others.rs` | `CapRequests::on_cap_request` of the master |
 //!
 //! A request that is an event also needs its text in `events/deeds.rs`.
 //!

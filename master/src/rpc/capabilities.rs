@@ -103,6 +103,7 @@ fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Scrubs(_)
         | MasterReply::Minutes(_)
         | MasterReply::Trends(_)
+        | MasterReply::Caps(_)
         | MasterReply::Clients(_)
         | MasterReply::Largest(_)
         | MasterReply::Paths(_)

@@ -123,6 +123,7 @@ impl Rpc {
         let client = Caller { identity: &caller, limits, asker, cache: cache.as_mut() };
         let reply = match request {
             MasterRequest::Access(request) => self.access.on_access_request(&caller, request).await,
+            MasterRequest::Caps(request) => Box::pin(self.caps.on_cap_request(&caller, request)).await,
             MasterRequest::ChangeMasters { change: MasterChange::Add { id, addr }, .. }
                 if is_master(&caller, id) =>
             {

@@ -5,8 +5,11 @@
 //! short and lets the oldest copies end first, and whether writers use so much of the link that they may want
 //! more. While they do, pulls rest between their turns. On a link that is not the limit, neither has an
 //! effect.
+//!
+//! Under an administrator's *cap*, the next turn also waits until the answers to earlier ones are paid for.
 
 use crate::context::Timer;
+use common::flow::rate::{Pacer, amount_in};
 use common::limits::PIECE_BYTES_MAX;
 use common::{ChunkHandle, Span, Time};
 use std::collections::{BTreeMap, VecDeque};
@@ -118,13 +121,25 @@ pub(crate) struct LinkShare {
     turns: u64,
     arrivals: Arrivals,
     writers_busy_until: Time,
+    cap_bytes_per_s: Option<u64>,
+    pacer: Pacer,
 }
 
 impl LinkShare {
+    pub fn set_cap(&mut self, bytes_per_s: Option<u64>) {
+        self.cap_bytes_per_s = bytes_per_s;
+        if bytes_per_s.is_none() {
+            self.pacer = Pacer::default();
+        }
+    }
+
     /// Whether a pull of `length` bytes in all may send its request. If not, `next_turn` will name it. A
-    /// single fragment needs no turn.
+    /// single fragment needs a turn only under a cap.
     pub fn take_turn(&mut self, now: Time, pull: Pull, length: u32) -> bool {
-        if length as usize <= PIECE_BYTES_MAX {
+        if length as usize <= PIECE_BYTES_MAX
+            && self.cap_bytes_per_s.is_none()
+            && !self.waiting.contains(&pull)
+        {
             return true;
         }
         if !self.open.contains_key(&pull) && !self.waiting.contains(&pull) {
@@ -153,7 +168,8 @@ impl LinkShare {
 
     /// When the next turn is due if nothing arrives. `None` if no pull waits.
     pub fn deadline(&self) -> Option<Time> {
-        (!self.waiting.is_empty()).then(|| self.rests_until().max(self.window_full_until()))
+        (!self.waiting.is_empty())
+            .then(|| self.rests_until().max(self.window_full_until()).max(self.pacer.paid_at()))
     }
 
     /// A rest ends when the writers have had their parts, in bytes or in time, or are no longer busy.
@@ -165,8 +181,15 @@ impl LinkShare {
         self.writers_busy_until.min(since + self.speed.time_of((WRITER_PARTS + 1) * pulled_bytes))
     }
 
+    /// Under a cap the window is that of a link with its rate, since data is paid for when it has arrived.
+    fn window_requests(&self) -> usize {
+        let of_cap =
+            |per_s| (amount_in(WINDOW, per_s) / PIECE_BYTES_MAX as u64).max(WINDOW_REQUESTS_MIN) as usize;
+        self.speed.window_requests().min(self.cap_bytes_per_s.map_or(usize::MAX, of_cap))
+    }
+
     fn window_full_until(&self) -> Time {
-        let Some(excess) = self.open.len().checked_sub(self.speed.window_requests()) else { return Time(0) };
+        let Some(excess) = self.open.len().checked_sub(self.window_requests()) else { return Time(0) };
         let mut sent: Vec<Time> = self.open.values().copied().collect();
         *sent.select_nth_unstable(excess).1 + self.queue_time() + OVERDUE
     }
@@ -176,8 +199,12 @@ impl LinkShare {
         self.speed.time_of(2 * self.open.len() as u64 * self.speed.mean_answer_bytes)
     }
 
-    /// A request has ended with this many bytes from other stores. They count even if it had no turn.
+    /// A request has ended with this many bytes from other stores. They count even if it had no turn, but not
+    /// towards the cap.
     pub fn on_pulled(&mut self, now: Time, pull: Pull, bytes: u64) {
+        if let Some(per_s) = self.cap_bytes_per_s.filter(|_| self.open.contains_key(&pull)) {
+            self.pacer.charge(now, bytes, per_s);
+        }
         if let Some(sent) = self.open.remove(&pull).filter(|_| bytes >= SAMPLE_BYTES_MIN) {
             self.speed.on_answer(now, sent, bytes);
         }

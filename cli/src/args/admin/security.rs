@@ -1,6 +1,7 @@
 //! The command lines of `cairn admin security`, `client` and `certs`.
 
-use crate::args::nonempty_path;
+use super::names::count;
+use crate::args::{bytes, nonempty_path};
 use clap::{Args, Subcommand};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -63,6 +64,30 @@ pub enum ClientCommand {
     ///
     /// JSON: as for `admin certs`.
     List,
+    /// Show or cap the bytes and requests per second of a client or an S3 key, or list all such caps
+    ///
+    /// A cap holds for all processes of the client together, and for an S3 key at all gateways together. It
+    /// applies within two seconds. Programs become slow, and get no errors. A rate that is not named stays as
+    /// it is. A mirror has the caps of its clients.
+    ///
+    /// JSON, one object per client: `name`, `bytes_per_s`, `requests_per_s` (null: no limit); after a change
+    /// also `cannot_obey` (texts).
+    #[command(
+        after_help = "Examples:\n  cairn admin client limit build --bytes 50MB --requests 2000\n  cairn admin client limit build --remove\n  cairn admin client limit"
+    )]
+    Limit {
+        /// Name, as in `admin client list` [default: list all that have a cap]
+        name: Option<String>,
+        /// Bytes per second, read and written together: 50MB, 1GiB (units are powers of 1024)
+        #[arg(long, value_parser = bytes, requires = "name")]
+        bytes: Option<u64>,
+        /// Requests per second, of a client to the masters, or of an S3 key to gateways: 500, 2k
+        #[arg(long, value_parser = count, requires = "name")]
+        requests: Option<u64>,
+        /// Remove the cap
+        #[arg(long, requires = "name", conflicts_with_all = ["bytes", "requests"])]
+        remove: bool,
+    },
     /// Remove a client; returns when no server serves it any more
     ///
     /// Gateways refuse a removed S3 key within 30 s. For a gateway, this lists the S3 keys whose secrets it

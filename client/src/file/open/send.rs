@@ -70,10 +70,12 @@ impl OpenFile {
 
     /// Sends the buffer. An error also goes into `write_errors`, since the data may be from earlier calls.
     pub(super) async fn send_buffer(&self, state: &mut FileState) -> Result<()> {
-        let data = state.buffer.split().freeze();
-        if data.is_empty() {
+        if state.buffer.is_empty() {
             return Ok(());
         }
+        // Under a cap the program waits here, so that writes do not pile up in flight.
+        self.client.inner.io.caps().pay_bytes(state.buffer.len() as u64).await;
+        let data = state.buffer.split().freeze();
         self.client.inner.write_budget.buffered_bytes.fetch_sub(data.len(), Ordering::Relaxed);
         let at = state.buffer_offset;
         let cancel = state.buffer_cancel.clone();

@@ -3,6 +3,7 @@
 use crate::{Metadata, Need, ROOT, describe, paths_of_directories};
 use common::units::{format_age, format_bytes, printable};
 use common::wire::access::{AccessRequest, Applicant, Role};
+use common::wire::caps::{Cap, CapRequest, Capped};
 use common::wire::client_master::snapshots::{Adoption, MirrorEvent, SnapshotChange};
 use common::wire::client_master::{MasterChange, MasterRequest, Mutation, Policy, Quota};
 use common::wire::erasure::ErasurePolicy;
@@ -123,6 +124,7 @@ impl AuditedAction {
             }
             MasterRequest::Mutate { mutation, .. } => mutation_action(mutation.unconditional()),
             MasterRequest::Access(request) => access_action(state, request),
+            MasterRequest::Caps(CapRequest::Set { of, cap }) => Some(cap_action(state, *of, *cap)),
             MasterRequest::AddMaster { id, addr } => {
                 Some(masters_action(&MasterChange::Add { id: *id, addr: addr.clone() }))
             }
@@ -324,6 +326,17 @@ fn masters_action(change: &MasterChange) -> AuditedAction {
         MasterChange::Lead { id } => (id, MAKE, format!("m{id} the leader")),
     };
     action("MASTERS_CHANGED", Principal::Master(*id), verb, rest)
+}
+
+fn cap_action(state: &Metadata, of: Capped, cap: Cap) -> AuditedAction {
+    let name = match of {
+        Capped::Background => "background work".into(),
+        Capped::Client(client) => state.access().name_of(Principal::Client(client)),
+    };
+    match cap {
+        Cap::NONE => action("CAP_SET", &name, REMOVE, format!("the cap of {name}")),
+        cap => action("CAP_SET", &name, SET, format!("the cap of {name} to {cap}")),
+    }
 }
 
 fn access_action(state: &Metadata, request: &AccessRequest) -> Option<AuditedAction> {

@@ -32,6 +32,7 @@ impl MemberOps<'_> {
                 self.access.set_permissive(*on);
                 MasterReply::Done
             }
+            AccessCommand::SetCap { of, cap } => return self.access.set_cap(self.step, *of, *cap),
             _ if !self.access.has_authority() => {
                 return refuse(Code::Unexpected, "this cluster has no certificates");
             }

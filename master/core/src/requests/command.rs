@@ -3,6 +3,7 @@
 
 use bincode::{Decode, Encode};
 use common::wire::access::Applicant;
+use common::wire::caps::{Cap, Capped};
 use common::wire::chunk_master::{Register, ReplicaRemoval, StoreDetails, StoreReply};
 use common::wire::client_master::snapshots::Interval;
 use common::wire::client_master::{MasterReply, Mutation};
@@ -273,8 +274,8 @@ pub enum AccessCommand {
     },
     /// Ends trust in all authorities but the latest.
     FinishRotation,
-    /// Sets whether callers without a certificate are served, too. This is the only entry that an open
-    /// cluster accepts before `Found`, and it has no effect until then.
+    /// Sets whether callers without a certificate are served, too. An open cluster accepts this entry
+    /// before `Found`, and it has no effect until then.
     SetPermissive {
         on: bool,
     },
@@ -302,6 +303,12 @@ pub enum AccessCommand {
     },
     /// Adds an S3 key. Masters accept it with `Feature::Objects`.
     AddS3Key(NewS3Key),
+    /// Replaces or removes a cap. Masters accept it with `Feature::Caps`, that of background work also in an open
+    /// cluster.
+    SetCap {
+        of: Capped,
+        cap: Cap,
+    },
 }
 
 /// The key pair of a certificate authority.

@@ -8,6 +8,7 @@ use crate::views::limits::objects::limit_object_request;
 use crate::views::limits::{limit_orphans, limit_silence_report};
 use common::Feature;
 use common::wire::access::AccessRequest;
+use common::wire::caps::CapRequest;
 use common::wire::client_master::MasterRequest;
 use common::wire::path::inode_path;
 
@@ -29,6 +30,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
     match request {
         MasterRequest::Mutate { mutation, .. } => describe_mutation(mutation),
         MasterRequest::Access(request) => describe_access(request),
+        MasterRequest::Caps(request) => describe_caps(request),
         // The master unwraps these requests, and checks the inner one.
         MasterRequest::As { .. } | MasterRequest::Cached(_) => not_for_limited(Need::Read),
 
@@ -171,5 +173,17 @@ fn describe_access(request: &AccessRequest) -> Description<'_> {
         | AccessRequest::Gateways => admin_query(Process),
         // `s3_keys_for` refuses all but gateways, and leaves out what lies outside their directories.
         AccessRequest::S3Keys { .. } => for_readers(Process),
+    }
+}
+
+fn describe_caps(request: &CapRequest) -> Description<'_> {
+    match request {
+        CapRequest::Set { .. } => not_for_limited(Need::Admin).requires(Feature::Caps),
+        CapRequest::List => admin_query(Process),
+        // `Callers` gives a caller only its own cap, and a gateway those of its S3 keys.
+        CapRequest::Own | CapRequest::Draw { .. } => {
+            not_for_limited(Need::Member).limited(Confinement::Within)
+        }
+        CapRequest::BackgroundShare { .. } => not_for_limited(Need::Server),
     }
 }

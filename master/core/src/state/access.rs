@@ -4,6 +4,7 @@
 //! `Access` owns them. It knows keys only as bytes: the leading master signs. `ops::members` admits and
 //! removes members, and `views::limits` confines clients to their directories.
 
+mod caps;
 mod chunkservers;
 mod history;
 pub(crate) mod joining;
@@ -22,6 +23,7 @@ use bincode::{Decode, Encode};
 use common::frozen_text::FrozenText;
 use common::limits::NAME_BYTES_MAX;
 use common::wire::access::{AccessList, AccessReply, MemberItem, Rights, StoreRight};
+use common::wire::caps::{Cap, Capped};
 use common::wire::client_master::MasterReply;
 use common::{ClientNumber, Code, FileId, PeerIdentity, Principal, PublicKey, Refusal, Secret, ServerId};
 use history::HistoryKeepers;
@@ -92,6 +94,8 @@ pub struct Access {
     gateways: SmallMap<ClientNumber, ()>,
     /// The clients that cannot destroy snapshots or the trash.
     history_keepers: HistoryKeepers,
+    /// None of these is `Cap::NONE`.
+    caps: SmallMap<Capped, Cap>,
     /// For each directory to which clients or S3 keys are limited, their number. Derived from `clients` and
     /// `s3_keys`.
     client_roots: SmallMap<FileId, u32>,
@@ -291,6 +295,7 @@ impl Access {
                 self.gateways.remove(&id);
                 self.history_keepers.remove(id);
                 self.s3_keys.remove(&id);
+                self.caps.remove(&Capped::Client(id));
                 self.count_roots();
             }
         }

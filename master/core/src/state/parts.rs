@@ -21,6 +21,7 @@ use crate::tree::inode::RareAttrs;
 use crate::tree::totals::Totals;
 use crate::{AuthorityKey, Chunk, CodingJob, Inode, RepairAttempt, StoreRecord};
 use bincode::{Decode, Encode};
+use common::wire::caps::{Cap, Capped};
 use common::wire::chunk_master::StoreDetails;
 use common::wire::client_master::{Policy, Quota};
 use common::wire::erasure::ErasurePolicy;
@@ -275,6 +276,8 @@ pub(crate) enum Part {
     DrainingStores(Vec<(StoreId, ())>),
     /// Empty before `Feature::Trends`.
     Trends(Vec<(i64, MinuteTrend)>),
+    /// Empty before `Feature::Caps`.
+    Caps(Vec<(Capped, Cap)>),
 }
 
 pub(crate) fn rows_of<'a, K: Clone + 'a, V: 'a>(

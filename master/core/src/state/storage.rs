@@ -4,6 +4,7 @@
 //! chunk other replicas, and `coding` turns replicas into strips and back. `ops::chunks` has the changes that
 //! also concern a file.
 
+mod background;
 mod check;
 pub(crate) mod chunks;
 pub(crate) mod coding;

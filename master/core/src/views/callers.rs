@@ -3,6 +3,7 @@
 use crate::state::access::refuse;
 use crate::state::access::s3_keys::S3KeyRecord;
 use crate::{Access, Answer, History, Namespace, Step, Storage, Trees};
+use common::wire::caps::{Account, Capped, OwnCaps};
 use common::wire::objects::S3Key;
 use common::wire::s3_keys::S3KeyItem;
 use common::{ClientNumber, Code, FileId, PeerIdentity, Principal};
@@ -93,6 +94,33 @@ impl<'s> Callers<'s> {
             write: key.rights.write,
             ms: key.expires_ns.map(|until| until.saturating_sub(now_ns) / 1_000_000),
         })
+    }
+
+    /// The caps that a caller has to obey.
+    pub fn caps_for(self, caller: &PeerIdentity) -> OwnCaps {
+        let PeerIdentity::Member { who: Principal::Client(client), .. } = *caller else {
+            return OwnCaps::default();
+        };
+        let mut caps = OwnCaps { own: self.access.cap(Capped::Client(client)), ..OwnCaps::default() };
+        if self.access.root_of_gateway(client).is_some() {
+            caps.s3_keys.extend(self.access.caps().filter_map(|(of, cap)| match of {
+                Capped::Client(key) if self.serves_key(client, key) => Some((key, cap)),
+                _ => None,
+            }));
+        }
+        caps
+    }
+
+    /// Whose cap an account of a caller is, and its rate. `None` if there is no cap on which the caller may draw.
+    pub fn rate_of(self, caller: &PeerIdentity, account: Account) -> Option<(ClientNumber, u64)> {
+        let PeerIdentity::Member { who: Principal::Client(client), .. } = *caller else { return None };
+        let owner = account.s3_key.map_or(Some(client), |key| self.serves_key(client, key).then_some(key))?;
+        Some((owner, self.access.cap(Capped::Client(owner)).per_s(account.meter)?))
+    }
+
+    fn serves_key(self, gateway: ClientNumber, key: ClientNumber) -> bool {
+        let known = self.access.root_of_gateway(gateway).zip(self.access.s3_key(key));
+        known.is_some_and(|(root, key)| self.is_key_within(root, key))
     }
 
     fn is_key_within(self, root: FileId, key: &S3KeyRecord) -> bool {

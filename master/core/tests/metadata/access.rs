@@ -1,5 +1,6 @@
 //! Certificates, join tokens and rights: who may do what, and what each log entry changes.
 
+mod caps;
 mod delegations;
 mod history;
 pub mod limited;

@@ -86,3 +86,32 @@ fn the_oldest_copy_goes_first_unless_another_is_much_shorter() {
     share.remove(pull(8));
     assert_eq!(std::iter::from_fn(|| share.next_turn(at(100))).collect::<Vec<_>>(), [pull(2), pull(9)]);
 }
+
+/// What sixteen copies of `length` bytes fetch in 20 s from sources that answer within 1 ms.
+fn fetched_bytes(share: &mut LinkShare, now: &mut Time, length: u32) -> u64 {
+    let mut ready: Vec<Pull> = (0..16).map(|n| Pull::Copy(ChunkHandle(n))).collect();
+    ready.iter().for_each(|pull| share.remove(*pull));
+    let answer_bytes = FRAGMENT.min(length.into());
+    let mut fetched = 0;
+    for _ in 0..20_000 {
+        ready.retain(|pull| share.take_turn(*now, *pull, length));
+        ready.extend(std::iter::from_fn(|| share.next_turn(*now)));
+        *now = *now + Span::from_ms(1);
+        ready.iter().for_each(|pull| share.on_pulled(*now, *pull, answer_bytes));
+        fetched += ready.len() as u64 * answer_bytes;
+    }
+    fetched
+}
+
+#[test]
+fn a_cap_is_met_within_a_tenth_until_it_is_removed() {
+    let mut share = LinkShare::default();
+    let mut now = Time(0);
+    for (mib, length) in [(1, LENGTH), (100, LENGTH), (1000, LENGTH), (10, 64 << 10)] {
+        share.set_cap(Some(mib << 20));
+        let percent = fetched_bytes(&mut share, &mut now, length) * 100 / (20 * (mib << 20));
+        assert!((90..=110).contains(&percent), "{mib} MiB/s: {percent} %");
+    }
+    share.set_cap(None);
+    assert!(fetched_bytes(&mut share, &mut now, LENGTH) > 20 * (2000 << 20));
+}

@@ -80,6 +80,7 @@ impl Access {
             s3_keys: _,
             gateways: _,
             history_keepers: _,
+            caps: _,
             client_roots: _,
         } = self;
 

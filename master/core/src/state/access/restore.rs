@@ -27,7 +27,8 @@ impl Access {
     pub(crate) fn emit_roles(&self, out: &mut Sink<Part>) -> Result<(), Stopped> {
         parts(rows_of(&self.s3_keys), Part::S3Keys, out)?;
         parts(rows_of(&self.gateways), Part::Gateways, out)?;
-        parts(rows_of(self.history_keepers.all()), Part::HistoryKeepers, out)
+        parts(rows_of(self.history_keepers.all()), Part::HistoryKeepers, out)?;
+        parts(rows_of(&self.caps), Part::Caps, out)
     }
 
     /// Takes the rows of a part, or returns the part if it belongs to another owner.
@@ -53,6 +54,7 @@ impl Access {
             Part::S3Keys(list) => self.s3_keys.extend(list),
             Part::Gateways(list) => self.gateways.extend(list),
             Part::HistoryKeepers(list) => list.into_iter().for_each(|(id, ())| self.history_keepers.add(id)),
+            Part::Caps(list) => self.caps.extend(list),
             other => return Some(other),
         }
         None

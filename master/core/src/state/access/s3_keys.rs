@@ -9,6 +9,7 @@ use crate::state::Step;
 use crate::{Answer, Namespace, require_rules};
 use bincode::{Decode, Encode};
 use common::wire::access::{AccessReply, Rights};
+use common::wire::caps::Capped;
 use common::wire::client_master::MasterReply;
 use common::wire::s3_keys::{NewS3Key, S3_KEYS_MAX};
 use common::{ClientNumber, Code, Feature, FileId, Secret};
@@ -91,6 +92,9 @@ impl Access {
 
     pub(crate) fn take_s3_keys(&mut self) -> SmallMap<ClientNumber, S3KeyRecord> {
         let keys = std::mem::take(&mut self.s3_keys);
+        for key in keys.keys() {
+            self.caps.remove(&Capped::Client(*key));
+        }
         self.count_roots();
         keys
     }

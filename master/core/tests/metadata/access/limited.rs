@@ -2,6 +2,7 @@
 
 use crate::driver::{Driver, code, create, register};
 use common::wire::access::{AccessReply, AccessRequest, Applicant, Rights, Role};
+use common::wire::caps::{Cap, CapRequest, Capped};
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{
     ExpectedKind, FileKind, MasterChange, MasterReply, MasterRequest, Mutation, NameChange, Owner, Policy,
@@ -205,6 +206,8 @@ fn requests_reach_only_what_lies_within_the_root() {
         MasterRequest::HasSpace,
         MasterRequest::Scrubs,
         MasterRequest::Trends,
+        MasterRequest::Caps(CapRequest::List),
+        MasterRequest::Caps(CapRequest::Set { of: Capped::Background, cap: Cap::NONE }),
         MasterRequest::FiguresOf { server: common::ServerId(1) },
         MasterRequest::Backup { id: 1, from: 0 },
         MasterRequest::StoreDetails { after: StoreId(0), limit: 9 },
