@@ -103,7 +103,7 @@ pub struct Leader {
     read_requested: Notify,
     /// The commands that wait for a batch, each with its size in bytes.
     proposals: mpsc::Sender<(Proposal, usize)>,
-    /// The same for the commands that pass all others.
+    /// The waiting commands that pass all others.
     urgent_proposals: mpsc::Sender<(Proposal, usize)>,
     acknowledged: Arc<FollowerAcks>,
     /// How fast the followers answer.

@@ -127,6 +127,11 @@ impl Mutations {
             let InvalidationProof { term, mark, places } =
                 self.master.invalidate_caches(author, affected, trial).await?;
 
+            // The wait for caches and turns can be long, and nothing of a removed client may follow its removal.
+            if let Err(why) = self.authorizer.reauthorize(identity, need) {
+                return Ok(refusal(why));
+            }
+
             tracing::debug!(%request, term, is_retry = places.is_none(), "proposing a change");
             let has_delegations = self.leader.state().sharing().has_delegations();
             let (mutation, proposed) = admission.propose(has_delegations);

@@ -1,6 +1,6 @@
 //! Shares the thread of a server among its callers. Each step of work for a client needs a turn, and is paid with
 //! its measured time. After a slice of such work, all other tasks run, and the sockets are polled. So servers,
-//! which need no turns, wait for one slice at most. `docs/design/masters-under-load.md` has the reasons.
+//! which need no turns, never wait behind a crowd. `docs/design/masters-under-load.md` has the reasons.
 
 mod seat;
 mod timer;
@@ -19,8 +19,11 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore, oneshot};
 
-/// The work for clients between two polls of the sockets. A step that takes longer is not interrupted.
+/// After this much work for clients, the sockets are polled. A step that takes longer is not interrupted.
 const SLICE: Duration = Duration::from_millis(1);
+/// Steps run in the order of their arrival until this much work has come between two polls. A short queue
+/// delays nobody much, and turns would double the cost of cheap requests.
+const UNORDERED_MAX: Duration = Duration::from_millis(15);
 /// In nanoseconds. Steps without work are not free. After a long query on another thread, a client pays with
 /// many turns.
 const PRICES: Prices = Prices { turn_min: 5_000, turn_max: 5_000_000, debt_max: 250_000_000 };
@@ -84,12 +87,13 @@ struct Waiter {
 /// The turns of a server's clients.
 pub struct Gate {
     state: Mutex<State>,
-    has_waiters: Notify,
+    /// Wakes `grant_turns` when a slice is used up, or somebody begins to wait.
+    is_due: Notify,
 }
 
 struct State {
     shares: Shares<Party, Waiter>,
-    /// Whether `grant_turns` is at work. Otherwise nobody waits, and a step may begin at once.
+    /// Whether somebody waits, or has a turn for which it has waited.
     is_contended: bool,
     /// The work since `grant_turns` last let the sockets be polled.
     spent: Duration,
@@ -115,7 +119,7 @@ impl Default for Gate {
             longest_wait: Duration::ZERO,
             used: BTreeMap::new(),
         };
-        Gate { state: Mutex::new(state), has_waiters: Notify::new() }
+        Gate { state: Mutex::new(state), is_due: Notify::new() }
     }
 }
 
@@ -127,11 +131,12 @@ impl Gate {
     /// Grants the turns of those who wait. It never returns.
     pub(crate) async fn grant_turns(self: Arc<Gate>) {
         loop {
-            self.has_waiters.notified().await;
+            self.is_due.notified().await;
             loop {
                 if self.state().spent >= SLICE {
+                    self.state().spent = Duration::ZERO;
                     tokio::task::yield_now().await;
-                    self.state().begin_slice();
+                    self.state().timer = WorkTimer::start();
                 }
                 let Some(waiter) = self.state().next_waiter() else { break };
                 let (baton, dropped) = oneshot::channel();
@@ -168,12 +173,7 @@ impl Gate {
 
 impl State {
     fn is_open(&self) -> bool {
-        !self.is_contended && self.spent < SLICE
-    }
-
-    fn begin_slice(&mut self) {
-        self.spent = Duration::ZERO;
-        self.timer = WorkTimer::start();
+        !self.is_contended && self.spent < UNORDERED_MAX
     }
 
     fn next_waiter(&mut self) -> Option<Waiter> {

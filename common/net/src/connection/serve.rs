@@ -60,7 +60,7 @@ pub type ReplyFuture = Pin<Box<dyn Future<Output = Reply> + Send>>;
 /// When a client's request may begin.
 pub enum Schedule {
     InTurn,
-    /// It keeps a lease alive, so it passes the connection's other requests.
+    /// A request that keeps a lease alive passes the connection's other requests.
     Renewal,
     /// In its turn, after this future. That is first polled when the earlier requests have begun.
     After(BoxFuture<'static, ()>),

@@ -1,7 +1,7 @@
 //! A connection's place at the gate, from which its work takes turns.
 
 use super::waits::Waits;
-use super::{Baton, Gate, GateClient, Lane, Party, Path, Waiter, WorkTimer};
+use super::{Baton, Gate, GateClient, Lane, Party, Path, SLICE, Waiter, WorkTimer};
 use crate::KernelQueue;
 use common::limits::QUEUE_NOTICE_MS;
 use common::{Code, Refusal};
@@ -100,7 +100,7 @@ impl Seat {
         Noticed { gate: &self.gate, interval }
     }
 
-    /// A turn, if nobody waits and the slice has time left.
+    /// A turn, if none has to be waited for.
     pub fn try_turn(self: &Arc<Seat>) -> Option<Turn<'_>> {
         self.gate.state().is_open().then(|| self.turn_at_once())
     }
@@ -114,7 +114,7 @@ impl Seat {
             let (grant, granted) = oneshot::channel();
             state.shares.push(&self.path, Waiter { lane: self.lane, since: Instant::now(), grant });
             if !std::mem::replace(&mut state.is_contended, true) {
-                self.gate.has_waiters.notify_one();
+                self.gate.is_due.notify_one();
             }
             granted
         };
@@ -188,6 +188,9 @@ impl<'a> Turn<'a> {
 
         let elapsed = began.elapsed();
         let mut state = self.seat.gate.state();
+        if !state.is_contended && state.spent < SLICE && state.spent + elapsed >= SLICE {
+            self.seat.gate.is_due.notify_one();
+        }
         state.spent += elapsed;
         // The timer is exact only in the slices of a contended gate.
         let cost = if state.is_contended { state.timer.without_pauses(elapsed) } else { elapsed };

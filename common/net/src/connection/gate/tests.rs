@@ -15,7 +15,7 @@ const CLUSTER: ClusterId = ClusterId(7);
 const LIMIT: Duration = Duration::from_secs(60);
 /// Takes more than a slice.
 const DEAR: MasterRequest = MasterRequest::Clients;
-/// The same, after it has waited for the test.
+/// Takes more than a slice, after it has waited for the test.
 const DEAR_LATER: MasterRequest = MasterRequest::Trends;
 const CHEAP: MasterRequest = MasterRequest::Time;
 /// Begins only when the test lets it.
