@@ -202,6 +202,7 @@ pub struct Renewal {
 
 /// Chunkserver to master.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[expect(clippy::large_enum_variant, reason = "a store has only a few requests under way")]
 pub enum StoreRequest {
     /// Requests a lease.
     Register(Register),

@@ -4,7 +4,7 @@ use crate::{Conn, Frame, Handler, Masters, Reply, ReplyFuture, Schedule, Wait, o
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::{self, Caller};
 use common::{ClientId, ClusterId, PeerIdentity};
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -106,7 +106,7 @@ async fn dial(addr: &str, caller: Caller) -> Conn {
 }
 
 async fn send(conn: &Conn, request: &MasterRequest, count: usize) -> Vec<oneshot::Receiver<Frame>> {
-    join_all((0..count).map(|_| async { conn.send(request, 0, vec![]).await.unwrap() })).await
+    try_join_all((0..count).map(|_| conn.send(request, 0, vec![]))).await.unwrap()
 }
 
 async fn ask(conn: &Conn, request: &MasterRequest) {
