@@ -24,6 +24,8 @@ const SLICE: Duration = Duration::from_millis(1);
 /// Steps run in the order of their arrival until this much work has come between two polls. A short queue
 /// delays nobody much, and turns would double the cost of cheap requests.
 const UNORDERED_MAX: Duration = Duration::from_millis(15);
+/// All steps have to queue until none has waited for `UNORDERED_MAX` within this time.
+const ORDERED_FOR: Duration = Duration::from_millis(30);
 /// In nanoseconds. Steps without work are not free. After a long query on another thread, a client pays with
 /// many turns.
 const PRICES: Prices = Prices { turn_min: 5_000, turn_max: 5_000_000, debt_max: 250_000_000 };
@@ -95,6 +97,8 @@ struct State {
     shares: Shares<Party, Waiter>,
     /// Whether somebody waits, or has a turn for which it has waited.
     is_contended: bool,
+    /// While all steps have to queue: when the queue was last long.
+    ordered_since: Option<Instant>,
     /// The work since `grant_turns` last let the sockets be polled.
     spent: Duration,
     timer: WorkTimer,
@@ -111,6 +115,7 @@ impl Default for Gate {
         let state = State {
             shares: Shares::new(PRICES),
             is_contended: false,
+            ordered_since: None,
             spent: Duration::ZERO,
             timer: WorkTimer::start(),
             last_connection: 0,
@@ -173,15 +178,24 @@ impl Gate {
 
 impl State {
     fn is_open(&self) -> bool {
-        !self.is_contended && self.spent < UNORDERED_MAX
+        self.ordered_since.is_none() && self.spent < UNORDERED_MAX
     }
 
     fn next_waiter(&mut self) -> Option<Waiter> {
         let waiter = self.shares.pop();
         self.is_contended = waiter.is_some();
-        if let Some(Waiter { lane: Lane::Requests, since, .. }) = &waiter {
-            self.longest_wait = self.longest_wait.max(since.elapsed());
+        let Some(Waiter { lane, since, .. }) = waiter else {
+            self.ordered_since = None;
+            return None;
+        };
+
+        let now = Instant::now();
+        let waited = now - since;
+        if lane == Lane::Requests {
+            self.longest_wait = self.longest_wait.max(waited);
         }
+        let long_at = if waited >= UNORDERED_MAX { Some(now) } else { self.ordered_since };
+        self.ordered_since = long_at.filter(|at| now - *at < ORDERED_FOR);
         waiter
     }
 

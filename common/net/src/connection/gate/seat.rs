@@ -112,7 +112,9 @@ impl Seat {
                 return self.turn_at_once();
             }
             let (grant, granted) = oneshot::channel();
-            state.shares.push(&self.path, Waiter { lane: self.lane, since: Instant::now(), grant });
+            let since = Instant::now();
+            state.ordered_since.get_or_insert(since);
+            state.shares.push(&self.path, Waiter { lane: self.lane, since, grant });
             if !std::mem::replace(&mut state.is_contended, true) {
                 self.gate.is_due.notify_one();
             }
