@@ -115,7 +115,7 @@ impl Master {
         self.until("the log has no space", || self.space.log_left() >= 2 << 20).await;
         let entry =
             LogCommand { log_time_ns: self.state.read().clock_ns() + 1, wall_ns: 1, salt: 1, command };
-        let reply = self.raft.client_write(Logged(Arc::new(entry))).await.unwrap().data.0;
+        let reply = self.raft.client_write(Logged(Arc::new(entry))).await.unwrap().data.reply;
         assert!(!matches!(reply, Some(Reply::Client(MasterReply::Refused { .. }))), "{reply:?}");
     }
 
