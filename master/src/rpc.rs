@@ -162,10 +162,7 @@ impl Handler for RequestHandler {
 
     fn schedule(&self, state: &mut Connection, frame: &Frame) -> Schedule {
         match state.pace.schedule(&self.0.leader, frame) {
-            Schedule::InTurn => {
-                let hold = self.0.request_caps.hold(&state.guard.connected.peer.identity, frame);
-                hold.map_or(Schedule::InTurn, Schedule::After)
-            }
+            Schedule::InTurn => self.0.request_caps.schedule(&state.guard.connected.peer.identity, frame),
             other => other,
         }
     }

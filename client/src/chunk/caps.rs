@@ -11,7 +11,7 @@ use client_core::store_window::User;
 use common::flow::fair::FairQueue;
 use common::flow::rate::Allowance;
 use common::limits::INLINE_BYTES_MAX;
-use common::wire::caps::{Account, CapReply, CapRequest, Meter, OwnCaps};
+use common::wire::caps::{Account, Cap, CapReply, CapRequest, Meter, OwnCaps};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{Code, Refusal, Span};
 use common_net::{Unanswered, Wait};
@@ -29,6 +29,16 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// The pause after a leader of an earlier build has not understood the question.
 const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(30);
 const OWN_BYTES: Account = Account { s3_key: None, meter: Meter::Bytes };
+
+tokio::task_local! {
+    static IS_UNCAPPED: ();
+}
+
+/// Runs work whose bytes no cap delays: data that a mount has accepted before it knew of the cap. Other clients
+/// may be waiting for it, and it is lost if they wait too long.
+pub(crate) fn uncapped<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    IS_UNCAPPED.scope((), work)
+}
 
 pub(crate) struct Caps {
     masters: Arc<Masters>,
@@ -76,6 +86,11 @@ impl Caps {
             && boot_time().0 < self.check_at_ns.load(Ordering::Relaxed)
     }
 
+    /// Whether the client is known to have a cap of bytes or of requests.
+    pub fn is_capped(&self) -> bool {
+        self.known.borrow().as_ref().is_some_and(|known| known.own != Cap::NONE)
+    }
+
     /// Like `are_bytes_free`, within a runtime.
     pub fn check_bytes_are_free(self: &Arc<Self>) -> bool {
         self.check_if_due();
@@ -84,7 +99,7 @@ impl Caps {
 
     /// Waits until the client's cap allows it to read or write this much.
     pub async fn pay_bytes(self: &Arc<Self>, bytes: u64) {
-        if !self.check_bytes_are_free() {
+        if !self.check_bytes_are_free() && IS_UNCAPPED.try_with(|()| ()).is_err() {
             self.pay(OWN_BYTES, bytes).await;
         }
     }

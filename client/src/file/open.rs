@@ -192,6 +192,12 @@ impl OpenFile {
         PersistentWrites(self.persist_guards.clone())
     }
 
+    /// Whether the file's client is known to have a cap.
+    #[doc(hidden)]
+    pub fn is_capped(&self) -> bool {
+        self.client.inner.io.caps().is_capped()
+    }
+
     /// Registers a callback that tells whether no other client can know this new file yet. While that holds,
     /// overwrites need no announcement. Only the first call counts.
     #[doc(hidden)]

@@ -3,11 +3,11 @@
 
 use crate::leader::Leader;
 use common::flow::rate::Pacer;
+use common::wire::access::AccessRequest;
 use common::wire::caps::{CapRequest, Capped};
 use common::wire::client_master::MasterRequest;
 use common::{ClientNumber, PeerIdentity, Principal, wire};
-use common_net::Frame;
-use futures::future::BoxFuture;
+use common_net::{Frame, Schedule};
 use master_core::Need;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -28,34 +28,34 @@ impl RequestCaps {
         RequestCaps { leader, lines: Mutex::default() }
     }
 
-    /// What a request has to wait for, if it counts towards a cap.
-    pub(super) fn hold(
-        self: &Arc<Self>,
-        caller: &PeerIdentity,
-        frame: &Frame,
-    ) -> Option<BoxFuture<'static, ()>> {
-        let PeerIdentity::Member { who: Principal::Client(client), .. } = *caller else { return None };
-        self.per_s(client)?;
-        if self.is_exempt(caller, frame) { None } else { Some(Box::pin(self.clone().wait(client))) }
+    /// When a request may begin, as far as its client's cap is concerned.
+    pub(super) fn schedule(self: &Arc<Self>, caller: &PeerIdentity, frame: &Frame) -> Schedule {
+        use MasterRequest::{Access, Activity, Caps, Status, Stores};
+        let PeerIdentity::Member { who: Principal::Client(client), .. } = *caller else {
+            return Schedule::InTurn;
+        };
+        if self.per_s(client).is_none() {
+            return Schedule::InTurn;
+        }
+
+        let is_admin = || self.leader.state().access().authorize(caller, Need::Admin, 0).is_ok();
+        match (frame.body.len() <= EXEMPT_BYTES_MAX).then(|| wire::decode(&frame.body)) {
+            // Reports, draws and a gateway's keys are not the program's work, and must not wait behind that.
+            Some(Ok(
+                Activity(_)
+                | Caps(CapRequest::Own | CapRequest::Draw { .. })
+                | Access(AccessRequest::S3Keys { .. }),
+            )) => Schedule::Renewal,
+            // An administrator must be able to remove the cap of its own certificate, however long the line is.
+            Some(Ok(Status | Stores | Access(_) | Caps(_))) if is_admin() => Schedule::InTurn,
+            _ => Schedule::After(Box::pin(self.clone().wait(client))),
+        }
     }
 
     /// Other masters than the leader only send the client on.
     fn per_s(&self, client: ClientNumber) -> Option<u64> {
         let per_s = self.leader.state().access().cap(Capped::Client(client)).requests?;
         self.leader.leading_term().map(|_| per_s)
-    }
-
-    /// A client's reports and draws are not its program's work. And an administrator must be able to remove the
-    /// cap of its own certificate, however long the line is.
-    fn is_exempt(&self, caller: &PeerIdentity, frame: &Frame) -> bool {
-        use MasterRequest::{Access, Activity, Caps, Status, Stores};
-        match (frame.body.len() <= EXEMPT_BYTES_MAX).then(|| wire::decode(&frame.body)) {
-            Some(Ok(Activity(_) | Caps(CapRequest::Own | CapRequest::Draw { .. }))) => true,
-            Some(Ok(Status | Stores | Access(_) | Caps(_))) => {
-                self.leader.state().access().authorize(caller, Need::Admin, 0).is_ok()
-            }
-            _ => false,
-        }
     }
 
     async fn wait(self: Arc<Self>, client: ClientNumber) {

@@ -1,6 +1,7 @@
 //! Waits until the writes to an open file are durable, returns their errors, and reports them to the masters.
 
 use super::{FileState, OpenFile};
+use crate::chunk::caps::uncapped;
 use crate::file::open::KnownErrors;
 use crate::metadata::length_reports::{ReportReceipt, unix_nanos};
 use crate::{Changes, Error, Result, begin};
@@ -40,11 +41,11 @@ impl OpenFile {
     }
 
     /// Like `sync_for`, for a file with `PersistentWrites`. Returns `false` if writes are still in flight
-    /// after the request timeout; they keep retrying.
+    /// after the request timeout; they keep retrying. No cap delays the data.
     #[doc(hidden)]
     pub async fn sync_persistently(&self, known: KnownErrors) -> Result<bool> {
         let mut state = self.state.lock().await;
-        match self.drain(&mut state).await {
+        match uncapped(self.drain(&mut state)).await {
             Ok(()) => self.write_errors.check_since(known).map(|()| true),
             Err(_) => Ok(false),
         }
