@@ -186,6 +186,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     }
 
     common_net::task::spawn(directory.retry_until_saved());
+    common_net::task::spawn(master.peers.clone().close_outdated_links());
     common_net::task::spawn(tasks::handover::watch_disk_stalls(leader.clone(), watchdog, config.time_scale));
     common_net::task::spawn(raft::compaction::run(
         raft.clone(),

@@ -17,6 +17,7 @@ const FALLBACK_DIAL_DELAY: Duration = Duration::from_millis(50);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// The time in which a master must answer a call of Raft, or the connection is given up.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
+const LINK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long to wait for a new connection.
 #[derive(Clone, Copy)]
@@ -111,6 +112,19 @@ impl Peers {
             link
         });
         link.await
+    }
+
+    /// Closes idle links that lack this master's present certificate, for ever. The other side would count them
+    /// as callers that keep the cluster from being closed, or a rotation from ending.
+    pub async fn close_outdated_links(self: Arc<Self>) {
+        let credentials = &self.introduction.credentials;
+        loop {
+            tokio::time::sleep(LINK_CHECK_INTERVAL).await;
+            self.links.lock().retain(|id, link| match link.peek() {
+                Some(Ok(conn)) => self.may_use(*id, conn) && !conn.is_outdated(credentials),
+                _ => true,
+            });
+        }
     }
 
     /// Like `dial`, but waits for a master that is busy.
