@@ -418,10 +418,12 @@ impl PendingChanges {
     /// Called when a descriptor of a small new file is closed. Returns whether `close` can return at once:
     /// the data is then flushed in the background, followed by the name.
     pub fn try_close_delayed(&self, file: FileId) -> bool {
-        // While the queue is backed up, `close` waits, too, and so reports a write that has already failed.
         // Under a cap, a second of delayed files could take minutes to send, and others need their directories.
-        let is_delayed = self.query_core(|core| !core.is_full(boot_time()) && core.closes_later(file))
-            && !self.handles.get(file).is_some_and(|open| open.is_capped());
+        if self.handles.get(file).is_some_and(|open| open.is_capped()) {
+            return false;
+        }
+        // While the queue is backed up, `close` waits, too, and so reports a write that has already failed.
+        let is_delayed = self.query_core(|core| !core.is_full(boot_time()) && core.closes_later(file));
         self.sender.iter().filter(|_| is_delayed).for_each(|sender| sender.flush_closed_file(file));
         is_delayed
     }
