@@ -161,12 +161,13 @@ impl Requests<'_> {
 
     async fn begin_queued(&self, seat: &Arc<Seat>, mut queued: mpsc::UnboundedReceiver<Queued<'_>>) {
         while let Some(Queued { mut request, hold, since, _bytes, _wait }) = queued.recv().await {
+            let queued_for = if hold.is_some() { Duration::ZERO } else { since.elapsed() };
             if let Some(hold) = hold {
                 hold.await;
             }
             self.answers.backlog.below_limit().await;
             let in_flight = self.count_in_flight().await;
-            let mut turn = seat.turn().await;
+            let mut turn = seat.turn_after(queued_for).await;
 
             let waited = since.elapsed();
             if waited >= HANG_UP_CHECK_AFTER && seat.has_hung_up() {

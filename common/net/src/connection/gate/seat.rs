@@ -1,7 +1,7 @@
 //! A connection's place at the gate, from which its work takes turns.
 
 use super::waits::Waits;
-use super::{Baton, Gate, GateClient, Lane, Party, Path, SLICE, Waiter, WorkTimer};
+use super::{Baton, Gate, GateClient, Lane, Party, Path, SLICE, UNORDERED_MAX, Waiter, WorkTimer};
 use crate::KernelQueue;
 use common::limits::QUEUE_NOTICE_MS;
 use common::{Code, Refusal};
@@ -122,6 +122,15 @@ impl Seat {
         };
         let _waiting = self.waits.begin();
         Turn { seat: self, _baton: granted.await.ok() }
+    }
+
+    /// Like `turn`, for work that has queued at its connection. If that took long, the gate's queue is long,
+    /// although it has only the first work of this connection.
+    pub async fn turn_after(self: &Arc<Seat>, queued_for: Duration) -> Turn<'_> {
+        if queued_for >= UNORDERED_MAX {
+            self.gate.state().ordered_since = Some(Instant::now());
+        }
+        self.turn().await
     }
 
     /// A turn out of order, for a step that is known to be short.
