@@ -248,8 +248,7 @@ impl Requests<'_> {
         tokio::spawn(async move {
             let rest = pin!(async { answers.send(number, served.await, false).await });
             match &seat {
-                // The first step only leaves the waker of this task where the request waits.
-                Some(seat) => seat.finish(seat.turn_at_once(), rest).await,
+                Some(seat) => seat.finish(seat.turn().await, rest).await,
                 None => rest.await,
             }
             drop(in_flight);
