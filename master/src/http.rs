@@ -17,6 +17,7 @@ use dashboard::Dashboard;
 use master_core::overload::Resource;
 use master_core::{Metadata, QuotaUse, StoreState, WATCHED_QUOTAS_MAX, erasure_report};
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::FairMutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
@@ -33,12 +34,20 @@ pub fn routes(master: Arc<OnceLock<Arc<Master>>>, dashboard: Dashboard) -> Route
         let is_ready = || master.map_or_else(|| Err("the master reads its state".into()), check_ready);
         let answer = http::answer(request, is_ready, |page| {
             if let Some(master) = master {
-                export_metrics(master, page);
+                one_at_a_time(|| export_metrics(master, page));
             }
         });
         let answer = answer.or_else(|| dashboard.answer(request, master));
         answer.unwrap_or_else(http::not_found)
     })
+}
+
+/// Runs the work for a page, which must wait for no other server. With a limit on the processor time of the
+/// process, a thread for each browser would leave the main thread too little even for its heartbeats.
+fn one_at_a_time<T>(work: impl FnOnce() -> T) -> T {
+    static TURN: FairMutex<()> = FairMutex::new(());
+    let _turn = TURN.lock();
+    work()
 }
 
 /// Whether the master has a leader, applies its log, and its disk completes writes.

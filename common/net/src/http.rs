@@ -20,10 +20,12 @@ use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// Maximum number of connections. A new connection evicts the oldest that has sent no request, or else waits.
 const CONNS_MAX: usize = 32;
+/// A connection is not evicted for this long, since its request may be on its way.
+const EVICTABLE_AFTER: Duration = Duration::from_millis(100);
 /// Maximum size of a request in bytes, and maximum number of its headers.
 const HEAD_BYTES_MAX: usize = 8 * 1024;
 const HEADERS_MAX: usize = 64;
@@ -154,23 +156,26 @@ fn run(listener: std::net::TcpListener, routes: Routes) -> io::Result<()> {
     })
 }
 
+/// A connection that had sent no request when it was last looked at.
+struct Silent {
+    task: AbortHandle,
+    accepted: Instant,
+    has_request: Arc<AtomicBool>,
+}
+
 async fn accept(listener: TcpListener, routes: Routes) {
     let slots = Arc::new(Semaphore::new(CONNS_MAX));
-    // Connections without a request, the oldest first.
-    let mut silent: VecDeque<(AbortHandle, Arc<AtomicBool>)> = VecDeque::new();
+    let mut silent: VecDeque<Silent> = VecDeque::new();
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
-                silent.retain(|(task, has_request)| {
-                    !task.is_finished() && !has_request.load(Ordering::Relaxed)
-                });
-                // Evict idle connections, so that they cannot lock out other clients.
-                if slots.available_permits() == 0
-                    && let Some((oldest, _)) = silent.pop_front()
-                {
-                    oldest.abort();
-                }
-                let Ok(permit) = slots.clone().acquire_owned().await else { return };
+                silent.retain(|conn| !conn.task.is_finished());
+                let slot = tokio::select! {
+                    biased;
+                    slot = slots.clone().acquire_owned() => slot,
+                    () = evict_one(&mut silent) => slots.clone().acquire_owned().await,
+                };
+                let Ok(permit) = slot else { return };
                 let routes = routes.clone();
                 let has_request = Arc::new(AtomicBool::new(false));
                 let asks = has_request.clone();
@@ -180,9 +185,22 @@ async fn accept(listener: TcpListener, routes: Routes) {
                     }
                     drop(permit);
                 });
-                silent.push_back((task.abort_handle(), has_request));
+                silent.push_back(Silent { task: task.abort_handle(), accepted: Instant::now(), has_request });
             }
             Err(error) => crate::accept_failures::pause_after(error).await,
+        }
+    }
+}
+
+/// Ends the oldest connection that stays silent, if there is one, so that idle ones cannot lock out other clients.
+async fn evict_one(silent: &mut VecDeque<Silent>) {
+    while let Some(oldest) = silent.front() {
+        sleep_until(oldest.accepted + EVICTABLE_AFTER).await;
+        // This process may have stood still, so the connection first reads what has arrived.
+        tokio::task::yield_now().await;
+        let oldest = silent.pop_front().expect("it was just seen");
+        if !oldest.has_request.load(Ordering::Relaxed) {
+            return oldest.task.abort();
         }
     }
 }
@@ -335,6 +353,24 @@ mod tests {
         let began = Instant::now();
         assert!(ask(addr, b"GET /healthz HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 200 "));
         assert!(began.elapsed() < REQUEST_TIMEOUT);
+    }
+
+    #[test]
+    fn a_crowd_of_requests_waits_and_none_is_dropped() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let addr = listener.local_addr().unwrap();
+        let send = |_| {
+            let mut stream = std::net::TcpStream::connect(addr).unwrap();
+            stream.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
+            stream
+        };
+        let crowd: Vec<_> = (0..3 * CONNS_MAX).map(send).collect();
+        serve(listener, Arc::new(|_| Response::text(200, "ok"))).unwrap();
+        for mut stream in crowd {
+            let mut response = String::new();
+            stream.read_to_string(&mut response).unwrap();
+            assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+        }
     }
 
     #[test]

@@ -16,16 +16,19 @@ mod source;
 mod tenants;
 mod view;
 
+use super::one_at_a_time;
 use crate::server::Master;
 use common::ServerId;
 use common_net::http::{Request, Response};
 use frame::Tab;
 use guard::Visitor;
+use maud::Markup;
 use query::Query;
 use source::DataSource;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
+use view::ClusterReport;
 
 /// Browsers run and load nothing but the files of this server, whatever a name or message contains.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -96,24 +99,28 @@ impl Dashboard {
             if sees_names { view } else { Arc::new(view.without_names()) }
         };
 
+        let report_page = |body: &dyn Fn(&ClusterReport) -> Markup| {
+            page::report_page(&view(), tab, &|found| one_at_a_time(|| body(found)))
+        };
         let page = match tab {
-            Tab::Overview => page::report_page(&view(), tab, &|found| page::overview(found, query)),
-            Tab::Servers => {
-                page::report_page(&view(), tab, &|found| match query.field("id").parse::<u32>().map(ServerId)
-                {
-                    Ok(id) => servers::server_page(found, id, &runtime.block_on(source.histories_of(id))),
-                    Err(_) => servers::servers_page(found, query),
-                })
-            }
+            Tab::Overview => report_page(&|found| page::overview(found, query)),
+            Tab::Servers => match query.field("id").parse::<u32>().map(ServerId) {
+                Ok(id) => page::report_page(&view(), tab, &|found| {
+                    let histories = runtime.block_on(source.histories_of(id));
+                    one_at_a_time(|| servers::server_page(found, id, &histories))
+                }),
+                Err(_) => report_page(&|found| servers::servers_page(found, query)),
+            },
             Tab::Tenants => page::report_page(&view(), tab, &|_| {
                 let lists = runtime.block_on(source.tenants());
-                tenants::tenants_page(&lists, query)
+                one_at_a_time(|| tenants::tenants_page(&lists, query))
             }),
-            Tab::Events => page::report_page(&view(), tab, &|found| events::events_page(found, query)),
-            Tab::Clients => page::report_page(&view(), tab, &|found| clients::clients_page(found, query)),
+            Tab::Events => report_page(&|found| events::events_page(found, query)),
+            Tab::Clients => report_page(&|found| clients::clients_page(found, query)),
             Tab::Files => {
                 let path = files::path_in_query(&request.query).unwrap_or_else(|| b"/".to_vec());
-                files::files_page(&runtime.block_on(source.files(path)))
+                let found = runtime.block_on(source.files(path));
+                one_at_a_time(|| files::files_page(&found))
             }
         };
         (200, page)
