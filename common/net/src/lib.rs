@@ -21,7 +21,9 @@ pub use connection::distances::{Distances, growing_timeout};
 pub use connection::error::NetError;
 pub use connection::frame::Frame;
 pub(crate) use connection::frame::{ReadFrame, read_frame, read_frame_if};
-pub use connection::gate::{Gate, GateClient, GateReport, WorkTimer, charge, off_thread, queued};
+pub use connection::gate::{
+    Gate, GateClient, GateReport, WorkTimer, charge, is_contended, off_thread, queued,
+};
 pub use connection::greeting::Peer;
 pub use connection::local_socket;
 pub use connection::newcomers::{HandshakeSlot, HandshakeSlots};

@@ -47,13 +47,14 @@ impl NameRequests {
 
     /// Answers a request about names. If it needs directories that are delegated to another client, it waits
     /// until they are returned.
-    pub(super) async fn look_up(&self, caller: Caller<'_>, request: MasterRequest) -> RpcResult {
+    pub(super) async fn look_up(&self, caller: Caller<'_>, mut request: MasterRequest) -> RpcResult {
         let Caller { identity, limits, asker, mut cache } = caller;
         let until = Instant::now() + RECALL_TIMEOUT;
         let need = describe(&request).needed_right;
 
         loop {
             self.leader.ensure_linearizable().await?;
+            super::turns::shorten_page(&mut request);
             let read = |state: &Metadata| match state.conflicts().delegation_conflict(asker, &request) {
                 Some(conflict) => Err(conflict),
                 None => Ok(state.answer(limits.as_ref(), request.clone()).unwrap_or_else(refusal)),

@@ -1,4 +1,4 @@
-//! Tells the gate when a client's request may begin.
+//! Tells the gate when a client's request may begin, and keeps its turns short.
 
 use crate::leader::Leader;
 use common::wire::cache::{CacheBegin, CacheRequest};
@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 /// A master that knows no leader refuses each connection's requests at this interval, unless it learns of one.
 /// That also calms clients of earlier builds, which would ask again within 80 ms.
 const LEADERLESS_PAUSE: Duration = Duration::from_millis(500);
+/// While clients queue, a later page of a listing has at most this many entries, since no step is interrupted.
+const CONTENDED_PAGE_MAX: u32 = 256;
 
 /// The first bytes of the requests that renew leases. That byte names the variant, so no request is decoded
 /// before its turn.
@@ -52,6 +54,17 @@ fn needs_leader(frame: &Frame) -> bool {
     const OWN_REQUEST_BYTES_MAX: usize = 16;
     let is_own = |request| describe(&request).needed_right == Need::Certificate;
     frame.body.len() > OWN_REQUEST_BYTES_MAX || !wire::decode::<MasterRequest>(&frame.body).is_ok_and(is_own)
+}
+
+/// Makes a listing go on with a short page if others wait for their turn. The first page stays long, since
+/// mounts rely on getting a small directory in one piece.
+pub(super) fn shorten_page(request: &mut MasterRequest) {
+    if let MasterRequest::List { after, limit, .. } | MasterRequest::ListPlus { after, limit, .. } = request
+        && !after.is_empty()
+        && common_net::is_contended()
+    {
+        *limit = CONTENDED_PAGE_MAX.min(*limit);
+    }
 }
 
 /// Whether a request is for a page of a directory, also within another one.

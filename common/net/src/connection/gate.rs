@@ -7,7 +7,7 @@ mod timer;
 mod waits;
 
 pub(crate) use seat::{Seat, Turn};
-pub use seat::{charge, off_thread, queued};
+pub use seat::{charge, is_contended, off_thread, queued};
 pub use timer::WorkTimer;
 pub(crate) use waits::Wait;
 

@@ -224,6 +224,11 @@ pub fn charge(cost: Duration) {
     CURRENT.with_borrow(|seat| seat.iter().for_each(|seat| seat.charge(cost)));
 }
 
+/// Whether the request that calls this had to queue for its turn, or others queue now.
+pub fn is_contended() -> bool {
+    CURRENT.with_borrow(|seat| seat.as_ref().is_some_and(|seat| seat.gate.state().is_contended))
+}
+
 /// Says that the request that calls this waits in another queue, until the result is dropped. Its client gets
 /// notices for that time, too.
 pub fn queued() -> impl Send + Sync {
