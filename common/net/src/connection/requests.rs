@@ -33,6 +33,9 @@ const MEMBER_FRAME_BYTES_MAX: usize = 512 * 1024;
 /// A request that has waited this long begins only if its caller has not hung up. The change of a dead process
 /// could undo later ones, and a crowd that has given up would cost as much as one that waits.
 const HANG_UP_CHECK_AFTER: Duration = Duration::from_millis(2);
+/// For this long after a turn, the connection's next requests need none. A turn for each cheap request, and a
+/// write for each answer, would double their cost.
+const TURN_LASTS: Duration = Duration::from_micros(200);
 /// A dead machine does not hang up. After this silence, it has to acknowledge a notice before its request begins.
 const HOST_SILENT_MAX: Duration = Duration::from_millis(1000);
 const HOST_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -160,6 +163,7 @@ impl Requests<'_> {
     }
 
     async fn begin_queued(&self, seat: &Arc<Seat>, mut queued: mpsc::UnboundedReceiver<Queued<'_>>) {
+        let mut turn_ends = Instant::now();
         while let Some(Queued { mut request, hold, since, _bytes, _wait }) = queued.recv().await {
             let queued_for = if hold.is_some() { Duration::ZERO } else { since.elapsed() };
             if let Some(hold) = hold {
@@ -167,22 +171,30 @@ impl Requests<'_> {
             }
             self.answers.backlog.below_limit().await;
             let in_flight = self.count_in_flight().await;
-            let mut turn = seat.turn_after(queued_for).await;
-
-            let waited = since.elapsed();
-            if waited >= HANG_UP_CHECK_AFTER && seat.has_hung_up() {
-                return;
-            }
-            if waited >= HOST_SILENT_MAX && seat.host_silence() >= HOST_SILENT_MAX {
-                drop(turn);
-                if !Box::pin(self.is_host_alive(seat)).await {
-                    return;
-                }
-                turn = seat.turn_at_once();
-            }
+            let turn = if Instant::now() < turn_ends {
+                seat.turn_at_once()
+            } else {
+                let turn = seat.turn_after(queued_for).await;
+                let Some(turn) = self.if_caller_lives(turn, since.elapsed()).await else { return };
+                turn_ends = Instant::now() + TURN_LASTS;
+                turn
+            };
             request.has_successor = !queued.is_empty();
             self.begin_in(turn, request, in_flight).await;
         }
+    }
+
+    /// A turn for a request that has waited this long, unless its caller is gone.
+    async fn if_caller_lives<'a>(&self, turn: Turn<'a>, waited: Duration) -> Option<Turn<'a>> {
+        let seat = turn.seat();
+        if waited >= HANG_UP_CHECK_AFTER && seat.has_hung_up() {
+            return None;
+        }
+        if waited < HOST_SILENT_MAX || seat.host_silence() < HOST_SILENT_MAX {
+            return Some(turn);
+        }
+        drop(turn);
+        Box::pin(self.is_host_alive(seat)).await.then(|| seat.turn_at_once())
     }
 
     /// Waits until the caller's host answers, or the kernel gives the connection up.
