@@ -65,21 +65,22 @@ impl Dashboard {
             path => Resource::Page(Tab::at(path)?),
         };
 
-        let mut response =
-            match (guard::admit(request, self.listen_addr, self.token_file.as_deref()), resource, master) {
-                (Err(refusal), ..) => refusal,
-                (Ok(_), Resource::File(kind, text), _) => Response::new(200, kind, text),
-                (Ok(_), Resource::Page(_), None) => {
-                    Response::text(503, "this master still reads its state; try again soon")
-                }
-                (Ok(visitor), Resource::Page(tab), Some(master)) => {
-                    // A cluster that accepts callers without a certificate reveals its file names to anybody
-                    // anyway.
-                    let sees_names = visitor == Visitor::Trusted || master.credentials.accept_plain();
-                    let (status, page) = self.html(request, tab, master, sees_names);
-                    Response::new(status, "text/html; charset=utf-8", page)
-                }
-            };
+        // This can read the kernel's whole table of sockets.
+        let admitted = one_at_a_time(|| guard::admit(request, self.listen_addr, self.token_file.as_deref()));
+        let mut response = match (admitted, resource, master) {
+            (Err(refusal), ..) => refusal,
+            (Ok(_), Resource::File(kind, text), _) => Response::new(200, kind, text),
+            (Ok(_), Resource::Page(_), None) => {
+                Response::text(503, "this master still reads its state; try again soon")
+            }
+            (Ok(visitor), Resource::Page(tab), Some(master)) => {
+                // A cluster that accepts callers without a certificate reveals its file names to anybody
+                // anyway.
+                let sees_names = visitor == Visitor::Trusted || master.credentials.accept_plain();
+                let (status, page) = self.html(request, tab, master, sees_names);
+                Response::new(status, "text/html; charset=utf-8", page)
+            }
+        };
 
         response.headers.push(("Content-Security-Policy", CONTENT_SECURITY_POLICY.into()));
         response.headers.push(("Referrer-Policy", "no-referrer".into()));
