@@ -39,7 +39,7 @@ servers:
     size: 10Gi
     # Further lines of the configuration file.
     settings: ""
-    # Without a request, a busy node would starve it.
+    # A tenth of a core keeps the leases on a busy node, but clients wait. For production, request a whole core.
     resources: {requests: {cpu: 100m, memory: 256Mi}}
     # A server delays its stop for up to so many seconds while the cluster cannot spare it.
     stopWithin: 604800
