@@ -3,11 +3,11 @@
 //! `Client`.
 
 pub(crate) mod activity;
+pub(crate) mod call_ticket;
 pub(crate) mod capabilities;
 pub(crate) mod certificate;
 pub(crate) mod credentials;
 pub(crate) mod deadlines;
-pub(crate) mod lock_ticket;
 pub(crate) mod master_list;
 pub(crate) mod name_cache;
 pub(crate) mod store_table;
@@ -17,6 +17,7 @@ use crate::support::in_flight::RequestWindow;
 use crate::support::request_counts::RequestCounts;
 use crate::support::waits::WaitReporter;
 use crate::{Config, Error, Result};
+use call_ticket::{KillNotice, killed, withdrawal_of};
 use capabilities::Capabilities;
 use certificate::Certificate;
 use client_core::names::PendingLookup;
@@ -29,7 +30,7 @@ use common::wire::client_master::{Attr, MasterIdentity, MasterReply, MasterReque
 use common::{ClientId, ClusterId, Code, wire};
 use common_net::{Introduction, Unanswered, Wait};
 use deadlines::LeaderClock;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use name_cache::{CacheGrant, CacheLeaseRef, NameCache};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -400,11 +401,25 @@ impl Masters {
 
     /// Carries out a change exactly once, however often the request has to be repeated.
     pub fn mutate_until(&self, mutation: Mutation, deadline: Instant) -> BoxFuture<'_, Result<MasterReply>> {
+        self.mutate_unless(None, mutation, deadline)
+    }
+
+    /// Like `mutate_until`. After a kill, this only learns whether the change has arrived.
+    fn mutate_unless(
+        &self,
+        kill: Option<Arc<KillNotice>>,
+        mutation: Mutation,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<MasterReply>> {
         Box::pin(async move {
             let own = self.names.get().map(|names| names.begin_change(&mutation));
             let lease_ref = own.as_ref().and_then(|own| own.lease_ref());
-            let done = self.mutate_with_retries(mutation, lease_ref, deadline, Attempts::of_change()).await;
-            if let Some(own) = own {
+            let done = self
+                .mutate_with_retries(mutation, lease_ref, deadline, Attempts::of_change(), kill.as_deref())
+                .await;
+            // The kernel does not learn the outcome of a killed call, so its entries are invalidated as after
+            // an unknown one.
+            if let Some(own) = own.filter(|_| !kill.is_some_and(|kill| kill.is_given())) {
                 own.end(&done).await;
             }
             done.map(|(reply, _)| reply)
@@ -417,6 +432,7 @@ impl Masters {
         lease_ref: Option<CacheLeaseRef>,
         deadline: Instant,
         attempts: Attempts,
+        kill: Option<&KillNotice>,
     ) -> Result<(MasterReply, Option<CacheGrant>)> {
         let attempts = Mutex::new(attempts);
         let window = match mutation {
@@ -426,9 +442,24 @@ impl Masters {
         loop {
             let open = self.requests.begin(window).await;
             let RequestTicket { request, lowest_unanswered: lowest } = open.ticket();
-            let mutation = mutation.clone();
-            let change = MasterRequest::Mutate { request, lowest, mutation };
-            match self.ask_with_retries(&change, lease_ref, deadline, &attempts).await {
+            let change = MasterRequest::Mutate { request, lowest, mutation: mutation.clone() };
+            let answered = tokio::select! {
+                biased;
+                Some(()) = OptionFuture::from(kill.map(KillNotice::given)) => None,
+                done = self.ask_with_retries(&change, lease_ref, deadline, &attempts) => Some(done),
+            };
+            let done = match answered {
+                Some(done) => done,
+                None if !attempts.lock().expect("never poisoned").have_begun() => return Err(killed()),
+                None => {
+                    // A change without an outcome makes the kernel drop its entries, so later calls come here.
+                    drop(self.names.get().map(|names| names.begin_change(&mutation)));
+                    let withdrawal =
+                        MasterRequest::Mutate { request, lowest, mutation: withdrawal_of(&mutation) };
+                    self.ask_with_retries(&withdrawal, lease_ref, deadline, &attempts).await
+                }
+            };
+            match done {
                 // The masters have expired this client, for example a mount that was idle overnight. A retry
                 // under a new id is safe: had they applied an earlier attempt, they would remember the client
                 // for as long as `attempts` allows retries.

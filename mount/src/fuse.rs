@@ -20,7 +20,7 @@ use crate::kernel::attr::{KernelAttr, exact_nanos, kind_of};
 use crate::kernel::callers::Callers;
 use crate::kernel::connection::request_id;
 use crate::kernel::identity::MountIdentity;
-use crate::kernel::{CallingProcess, EntryName, Errno, Interrupts};
+use crate::kernel::{CallingProcess, Capability, EntryName, Errno, Interrupts};
 use crate::locks::table::LockRequest;
 use crate::operations::Mount;
 use crate::operations::names::NewInode;
@@ -129,17 +129,18 @@ impl Dispatcher {
     fn change_lock(&self, req: &Request, wanted: LockRequest, typ: i32, reply: ReplyEmpty) {
         let Some((call, reply)) = self.admit(req, Op::Setlk, reply) else { return };
         let LockRequest { target, owner, range, .. } = wanted;
-        let unlock = move |mount: Arc<Mount>| async move {
-            mount.locks().unlock(target, owner, range.first, range.last).await
-        };
         if typ == libc::F_UNLCK {
-            return call.run_and_reply(reply, unlock);
+            return call.run_and_reply(reply, async move |mount| {
+                mount.locks().unlock(target, owner, range.first, range.last).await
+            });
         }
-        let mount = self.mount.clone();
-        let unlocked = unlock(self.mount.clone());
-        let locked = self.interrupts.watch(req.request_id().0, async move { mount.lock(wanted).await });
-        // If the program is killed while it waits, release the lock as soon as it is granted.
-        let locked = call.caller.run_killable(locked, |()| drop(client::task::spawn(unlocked)));
+        let lock = move |mount: Arc<Mount>| async move { mount.lock(wanted).await };
+        if !wanted.is_blocking {
+            return call.run_and_reply(reply, lock);
+        }
+        // As on a local disk, a handled signal ends only a call that may wait for a lock.
+        let watched = self.interrupts.watch(req.request_id().0, lock(self.mount.clone()));
+        let locked = self.mount.calls().run(call.work.clone(), watched, drop);
         call.answer(reply, locked, |reply, _, ()| reply.ok());
     }
 }
@@ -204,9 +205,10 @@ impl Filesystem for Dispatcher {
         let sets_time = [atime, mtime].iter().any(|time| matches!(time, SetTime::At(_)));
         let owner =
             non_root_uid(req).filter(|_| size.is_none() && (mode.or(uid).or(gid).is_some() || sets_time));
+        let or_has = if uid.or(gid).is_some() { Capability::Chown } else { Capability::Fowner };
 
         let set = call.run(async move |mount| {
-            let caller = mount.rights().check_still_owner(id, owner, thread).await?;
+            let caller = mount.rights().check_still_owner(id, owner, thread, or_has).await?;
             if size.is_some() {
                 mount.loss_checks().check_no_lost_data(id).await?;
             }
@@ -265,7 +267,7 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit(req, Op::Unlink, reply) else { return };
         let place = self.entry_name(parent, name);
         let user = non_root_uid(req);
-        let call = call.on(place.directory).under_locks(None, true);
+        let call = call.on(place.directory).unlinking(&place).under_locks(None, true);
         let thread = call.caller.0;
         call.run_and_reply(reply, async move |mount| mount.names().remove(&place, false, user, thread).await);
     }
@@ -274,7 +276,7 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit(req, Op::Rmdir, reply) else { return };
         let place = self.entry_name(parent, name);
         let user = non_root_uid(req);
-        let call = call.on(place.directory).under_locks(None, true);
+        let call = call.on(place.directory).unlinking(&place).under_locks(None, true);
         let thread = call.caller.0;
         call.run_and_reply(reply, async move |mount| mount.names().remove(&place, true, user, thread).await);
     }
@@ -314,7 +316,7 @@ impl Filesystem for Dispatcher {
         let user = non_root_uid(req);
         let old = self.entry_name(parent, name);
         let new = self.entry_name(newparent, newname);
-        let call = call.on(old.directory).on(new.directory).under_locks(None, true);
+        let call = call.on(old.directory).on(new.directory).unlinking(&new).under_locks(None, true);
         let from = old.clone();
         let to = new.clone();
         let exchanges = flags.contains(RenameFlags::RENAME_EXCHANGE);
@@ -346,7 +348,7 @@ impl Filesystem for Dispatcher {
         let call = call.on(id);
         let handle = new_handle(request_id(req).0, flags.0);
         let open_flags = self.settings.open_flags(flags.0);
-        let opened = call.checked(self.mount.clone().open(id, handle, flags.0, call.caller));
+        let opened = call.checked(self.mount.clone().open(id, handle, flags.0, call.work.clone()));
         call.answer(reply, opened, move |reply, _, ()| reply.opened(handle, open_flags));
     }
 
@@ -375,7 +377,7 @@ impl Filesystem for Dispatcher {
         let open_flags = self.settings.page_cache_flags(flags, true);
 
         let made =
-            call.checked(self.mount.clone().create(place, mode, owner, handle, exclusive, call.caller));
+            call.checked(self.mount.clone().create(place, mode, owner, handle, exclusive, call.work.clone()));
         call.answer(reply, made, move |reply, view, attr| {
             view.reply_created(reply, &request, attr, began, handle, open_flags)
         });
@@ -402,10 +404,13 @@ impl Filesystem for Dispatcher {
             let range = offset..offset.saturating_add(size.into());
             self.view.inodes().with_view(id, |view| view.begin_fill(boot_time(), range, req.pid()));
         }
-        self.reads.answer(
-            ReadRequest { id, offset, size, caller: call.caller, user: call.user },
-            PendingReply::new(reply, call.ticket),
-        );
+        let wanted = ReadRequest { id, offset, size, caller: call.caller, user: call.user };
+        if self.mount.calls().must_wait(id) {
+            let call = call.on_open(id);
+            let earlier = call.run(async |_| Ok(()));
+            return self.reads.answer_after(earlier, wanted, PendingReply::new(reply, call.ticket));
+        }
+        self.reads.answer(wanted, PendingReply::new(reply, call.ticket));
     }
 
     fn write(
@@ -427,7 +432,7 @@ impl Filesystem for Dispatcher {
         let caller = if is_write_back { CallingProcess::KERNEL } else { CallingProcess(req.pid()) };
         let Some((call, reply)) = self.admit_as(req, Op::Write, repeat, caller, reply) else { return };
         let id = self.view.file_id(ino);
-        let mut call = call.under_locks(Some(id), false);
+        let mut call = call.on_open(id).under_locks(Some(id), false);
 
         let request = WriteRequest {
             id,
@@ -457,7 +462,7 @@ impl Filesystem for Dispatcher {
         if let Err(errno) = self.mount.loss_checks().check_handle(id, fh) {
             return answer(&self.view, reply, Err(errno));
         }
-        match self.mount.write(request, call.lock_ticket.take(), data) {
+        match self.mount.write(request, call.work.clone(), data) {
             WriteStart::Done => reply.written(data.len() as u32),
             WriteStart::Pending(rest) => {
                 if request.can_overwrite() {
@@ -509,10 +514,7 @@ impl Filesystem for Dispatcher {
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
         let wanted =
             LockRequest { target, range, owner: lock_owner.0, handle: fh.0, pid, is_blocking: false };
-        let mount = self.mount.clone();
-        let request = req.request_id().0;
-        let conflict = self.interrupts.watch(request, async move { mount.find_conflict(wanted).await });
-        let conflict = call.caller.run_killable(conflict, drop);
+        let conflict = call.run(async move |mount| mount.find_conflict(wanted).await);
         call.answer(reply, conflict, move |reply, _, conflict| {
             let Some((range, pid)) = conflict else { return reply.locked(start, end, libc::F_UNLCK, 0) };
             let kind = if range.exclusive { libc::F_WRLCK } else { libc::F_RDLCK };
@@ -566,6 +568,7 @@ impl Filesystem for Dispatcher {
             reply.fail(report.errno());
             return drop(report);
         }
+        let call = call.on_open(id);
         let synced = call.run(async move |mount| mount.fsync(id, fh).await);
         call.spawn(async move |mount| {
             let Err(errno) = synced.await else { return reply.ok() };
@@ -701,7 +704,7 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, reply)) = self.admit(req, Op::Fallocate, reply) else { return };
         let id = self.view.file_id(ino);
-        let call = call.under_locks(Some(id), mode & ZEROING_MODES != 0);
+        let call = call.on_open(id).under_locks(Some(id), mode & ZEROING_MODES != 0);
         if let Err(e) = self.check_handle(ino, fh) {
             return reply.error(e);
         }
@@ -728,7 +731,7 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit(req, Op::CopyFileRange, reply) else { return };
         let from = self.view.file_id(ino_in);
         let to = self.view.file_id(ino_out);
-        let call = call.under_locks(Some(to), false);
+        let call = call.on_open(from).on_open(to).under_locks(Some(to), false);
         if let Err(e) = self.check_handle(ino_in, fh_in).and(self.check_handle(ino_out, fh_out)) {
             return reply.error(e);
         }
@@ -750,6 +753,7 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, reply)) = self.admit(req, Op::Lseek, reply) else { return };
         let id = self.view.file_id(ino);
+        let call = call.on_open(id);
         let data = match whence {
             libc::SEEK_DATA => true,
             libc::SEEK_HOLE => false,

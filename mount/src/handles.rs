@@ -1,10 +1,12 @@
-//! `Handles` owns the open files, each shared by all handles of its inode, their prefetched data, and their
-//! unreported errors. It changes no names, and imports only `kernel` and `journal`.
+//! `Handles` owns the open files, each shared by all handles of its inode, their prefetched data, their
+//! unreported errors, and the changes that killed programs have left. It changes no names, and imports only
+//! `kernel` and `journal`.
 
 pub(crate) mod early_reads;
 pub(crate) mod losses;
 mod records;
 pub(crate) mod small_files;
+pub(crate) mod unfinished;
 pub(crate) mod unsaved;
 
 use crate::journal::{Journal, Record, RecordKind};
@@ -20,6 +22,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 use std::time::Instant;
+use unfinished::UnfinishedChanges;
 use unsaved::DirtyMark;
 
 /// Bound of `Handles::data_predictor`: the prediction flips after this many new files contradict it.
@@ -32,6 +35,7 @@ pub struct Handles {
     /// mutex.
     lost_handles: AtomicUsize,
     losses: WriteLosses,
+    unfinished: Arc<UnfinishedChanges>,
     early_reads: EarlyReads,
     small_files: SmallFiles,
     /// Saturating counter: goes up for each new file that got data, and down for each that stayed empty.
@@ -154,6 +158,7 @@ impl Handles {
     pub fn new(journal: Arc<Journal>) -> Arc<Handles> {
         Arc::new(Handles {
             losses: WriteLosses::new(journal.clone()),
+            unfinished: Arc::default(),
             journal,
             files: Mutex::default(),
             lost_handles: AtomicUsize::new(0),
@@ -208,6 +213,10 @@ impl Handles {
 
     pub fn losses(&self) -> &WriteLosses {
         &self.losses
+    }
+
+    pub fn unfinished(&self) -> &Arc<UnfinishedChanges> {
+        &self.unfinished
     }
 
     /// Returns `EIO` if the handle has lost data or a lock.

@@ -15,7 +15,7 @@ pub(crate) mod unmounter;
 use common::FileId;
 pub(crate) use errno::{Errno, Outcome};
 pub(crate) use interrupts::{Interrupts, interruptible};
-pub(crate) use process::{CallingProcess, check_not_killed, unless_killed};
+pub(crate) use process::{CallingProcess, Capability, is_killed, until_killed};
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStringExt;

@@ -9,8 +9,9 @@ pub(crate) mod table;
 pub(crate) mod ticket;
 
 use crate::handles::Handles;
+use crate::handles::unfinished::Subject;
 use crate::journal::{InheritedRecords, Journal};
-use crate::kernel::{Errno, Outcome, interruptible};
+use crate::kernel::{Errno, Outcome, interruptible, is_killed};
 use client::{Client, Error, OpenFile, boot_time};
 use common::{ClientId, Code, FileId, LockRange, LockRanges, Lockable};
 use futures::future::BoxFuture;
@@ -29,6 +30,8 @@ const IDLE_CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Callback that revalidates the file after each new claim, since other machines may have changed it.
 type Revalidate<'a> = &'a (dyn Fn() -> BoxFuture<'a, Outcome<()>> + Sync);
+/// Callback that has the kernel write back the pages of a file that were changed through mappings.
+pub type WriteBack = Box<dyn Fn(FileId) -> BoxFuture<'static, ()> + Send + Sync>;
 
 pub struct Locks {
     client: Client,
@@ -36,6 +39,7 @@ pub struct Locks {
     /// The name of this mount in the masters' lists of locks.
     mount_name: String,
     table: LockTable,
+    write_back: WriteBack,
     wait_permits: Semaphore,
     /// Held while a lease is requested.
     lease_request_lock: tokio::sync::Mutex<()>,
@@ -43,7 +47,13 @@ pub struct Locks {
 
 impl Locks {
     /// Also installs a lease check in the client, so that no data written under a lost lock is sent.
-    pub fn new(client: &Client, journal: Arc<Journal>, handles: Arc<Handles>, name: String) -> Arc<Locks> {
+    pub fn new(
+        client: &Client,
+        journal: Arc<Journal>,
+        handles: Arc<Handles>,
+        name: String,
+        write_back: WriteBack,
+    ) -> Arc<Locks> {
         let table = LockTable::new(journal, handles.clone());
         let waits = Semaphore::new(REMOTE_WAITS_MAX);
         let lease_request_lock = Default::default();
@@ -52,6 +62,7 @@ impl Locks {
             handles,
             mount_name: name,
             table,
+            write_back,
             wait_permits: waits,
             lease_request_lock,
         });
@@ -70,6 +81,9 @@ impl Locks {
             let changing = self.table.claim_mutex(target).try_lock_owned().expect("no request has come yet");
             let locks = self.clone();
             client::task::spawn(async move {
+                if let Err(error) = locks.write_out(target).await {
+                    tracing::warn!(?error, file = %target.file, "data written under a lock is not durable");
+                }
                 locks.unclaim(holder, target, keep, false).await;
                 drop(changing);
                 locks.table.forget_if_unused(target);
@@ -92,17 +106,18 @@ impl Locks {
         let table = &self.table;
         // Like Linux, release the owner's `flock` lock before converting it, so two upgrades cannot deadlock.
         if request.target.flock
-            && !matches!(table.try_lock(request)?, LockAttempt::Locked)
+            && !matches!(self.try_lock(request)?, LockAttempt::Locked)
             && table.has_locked(request.target, request.owner)
         {
             self.unlock(request.target, request.owner, 0, u64::MAX).await?;
         }
 
         loop {
+            interruptible(self.handles.unfinished().wait_for([Subject::Inode(request.target.file)])).await?;
             let changed = table.changed();
             tokio::pin!(changed);
             changed.as_mut().enable();
-            match table.try_lock(request)? {
+            match self.try_lock(request)? {
                 LockAttempt::Locked => return Ok(()),
                 LockAttempt::Conflict(_) if !request.is_blocking => return Err(Errno::EAGAIN),
                 LockAttempt::Conflict(others) => {
@@ -120,13 +135,18 @@ impl Locks {
         }
     }
 
+    /// A killed program gets no lock, since a later process can have its owner.
+    fn try_lock(&self, request: &LockRequest) -> Outcome<LockAttempt> {
+        if is_killed() { Err(Errno::EINTR) } else { self.table.try_lock(request) }
+    }
+
     /// Requests the delegation of a range from the masters. Returns whether the program now has its lock; if
     /// not, the caller retries.
     async fn claim(self: &Arc<Self>, request: &LockRequest, revalidate: Revalidate<'_>) -> Outcome<bool> {
         let LockRequest { target, is_blocking: waits, .. } = *request;
         let claim_lock = self.table.claim_mutex(target);
         let changing = claim_lock.lock().await;
-        match self.table.try_lock(request)? {
+        match self.try_lock(request)? {
             LockAttempt::Locked => return Ok(true),
             LockAttempt::Unclaimed => {}
             LockAttempt::Conflict(_) => return Ok(false),
@@ -138,7 +158,7 @@ impl Locks {
                 revalidate().await.inspect_err(|_| self.table.set_unconfirmed(holder, target))?;
                 self.table.set_claimed(holder, target, ranges, is_wide);
                 // `changing` is still held, so no other task can return the claim before the lock is taken.
-                let step = self.table.try_lock(request)?;
+                let step = self.try_lock(request)?;
                 drop(changing);
                 if matches!(step, LockAttempt::Locked) {
                     return Ok(true);
@@ -248,7 +268,7 @@ impl Locks {
     }
 
     /// Gives claimed ranges that no lock needs back to the masters, if other mounts may want them.
-    async fn return_if_contended(&self, target: Lockable) -> Outcome<()> {
+    pub async fn return_if_contended(&self, target: Lockable) -> Outcome<()> {
         self.return_unlocked_ranges(target, false, false).await
     }
 
@@ -265,17 +285,7 @@ impl Locks {
         // First stop granting locks in the ranges to be returned. Then flush all data written under locks,
         // since the next owner must see it.
         let kept = self.table.shrink_claim(target, all);
-        let written = match self.handles.get(target.file) {
-            Some(file) if kept.is_some() => {
-                let reported = file.report().await;
-                if matches!(reported, Err(Error::Unknown { .. })) {
-                    self.give_up_writes(&file);
-                }
-                reported.map_err(Errno::from)
-            }
-            _ => Ok(()),
-        };
-
+        let written = if kept.is_some() { self.write_out(target).await } else { Ok(()) };
         if let Some((holder, keep)) = kept {
             self.unclaim(holder, target, keep, recalled).await;
         }
@@ -283,6 +293,20 @@ impl Locks {
         drop(claim_lock);
         self.table.forget_if_unused(target);
         written
+    }
+
+    /// Makes all that was changed under the locks of a file visible to their next holder.
+    async fn write_out(&self, target: Lockable) -> Outcome<()> {
+        self.handles.unfinished().wait_for([Subject::Inode(target.file), Subject::Locks]).await;
+        if self.table.take_exclusive_use(target) && self.handles.can_be_mapped(target.file) {
+            (self.write_back)(target.file).await;
+        }
+        let Some(file) = self.handles.get(target.file) else { return Ok(()) };
+        let reported = file.report().await;
+        if matches!(reported, Err(Error::Unknown { .. })) {
+            self.give_up_writes(&file);
+        }
+        Ok(reported?)
     }
 
     /// Stops the writes to a claimed file for which nobody waits any more, since they could outlast the claim.
@@ -323,9 +347,7 @@ impl Locks {
                 return Ok(conflict);
             }
             let holder = self.ensure_holder().await?;
-            match interruptible(self.client.lock_conflict(holder, request.target, request.range, false))
-                .await?
-            {
+            match self.client.lock_conflict(holder, request.target, request.range, false).await {
                 Ok(other) => return Ok(other.map(|range| (range, 0))),
                 Err(e) => self.on_claim_refused(holder, e, true)?,
             }

@@ -7,6 +7,7 @@
 //!
 //! | Type | Job | Builds on |
 //! |---|---|---|
+//! | `Calls` | The order of calls after a kill | |
 //! | `Stats` | Current attributes | |
 //! | `Saver` | Dirty marks; flushes of all files | |
 //! | `LossChecks` | Errors for lost writes | |
@@ -20,6 +21,7 @@
 //! | `Xattrs` | Extended attributes | `Rights`, `AttrWriter` |
 
 mod attributes;
+pub(crate) mod calls;
 mod close;
 mod create;
 mod deleted_snapshots;
@@ -45,9 +47,10 @@ pub(crate) mod xattrs;
 use crate::Options;
 use crate::directories::Directories;
 use crate::handles::Handles;
+use crate::handles::unfinished::Subject;
 use crate::journal::Journal;
 use crate::kernel::{EntryName, Errno, Outcome};
-use crate::locks::Locks;
+use crate::locks::{Locks, WriteBack};
 use crate::pending::PendingChanges;
 use crate::view::KernelView;
 use client::{Attr, Client};
@@ -80,17 +83,23 @@ impl Mount {
         let handles = Handles::new(journal.clone());
         let write_behind = options.write_behind.then(|| name.clone());
         let pending = Arc::new(PendingChanges::start(client.clone(), handles.clone(), write_behind).await?);
+        let view = KernelView::new(
+            &client,
+            journal.clone(),
+            handles.clone(),
+            pending.clone(),
+            root,
+            options,
+            has_acls,
+        );
+        let mapped = view.clone();
+        let write_back: WriteBack = Box::new(move |file| {
+            let view = mapped.clone();
+            Box::pin(async move { view.write_back(file).await })
+        });
         Ok(Mount {
-            view: KernelView::new(
-                &client,
-                journal.clone(),
-                handles.clone(),
-                pending.clone(),
-                root,
-                options,
-                has_acls,
-            ),
-            locks: Locks::new(&client, journal.clone(), handles.clone(), name),
+            view,
+            locks: Locks::new(&client, journal.clone(), handles.clone(), name, write_back),
             directories: Directories::new(client.clone(), pending.clone(), journal.clone()),
             client,
             pending,
@@ -105,6 +114,7 @@ impl Mount {
         // concurrently, so that timeouts of unreachable servers do not add up.
         let flush =
             self.handles.files().into_iter().filter_map(|file| self.handles.get(file)).map(async |file| {
+                self.handles.unfinished().wait_for([Subject::Inode(file.file())]).await;
                 self.pending.send_deferred(file.file()).await;
                 let synced = file.sync().await;
                 let reported = file.report().await;

@@ -27,8 +27,9 @@ use invalidation::KernelNotifier;
 use parking_lot::Mutex;
 use rename_race::RecentNames;
 use repeated_getattr::GetattrCache;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
+use tokio::sync::SetOnce;
 
 pub struct KernelView {
     /// Used only for the client's name cache, which decides what the kernel may cache.
@@ -51,7 +52,7 @@ pub struct KernelView {
     /// Whether replies get a TTL of zero, because this worker is about to exit.
     is_caching_paused: AtomicBool,
     /// Set once the file system is mounted.
-    kernel: OnceLock<KernelNotifier>,
+    kernel: SetOnce<KernelNotifier>,
 }
 
 impl KernelView {
@@ -81,7 +82,7 @@ impl KernelView {
             create_retries: CreateRetries::default(),
             getattr_cache: GetattrCache::default(),
             is_caching_paused: AtomicBool::new(false),
-            kernel: OnceLock::new(),
+            kernel: SetOnce::new(),
         });
 
         let weak = Arc::downgrade(&view);

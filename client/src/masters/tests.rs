@@ -55,7 +55,8 @@ async fn change(
 
     let change = Mutation::EmptyTrash { before_ns: 0 };
     let attempts = Attempts::with_dedup_window(recognised);
-    let done = client.inner.masters.mutate_with_retries(change, None, Instant::now() + 2 * LIMIT, attempts);
+    let done =
+        client.inner.masters.mutate_with_retries(change, None, Instant::now() + 2 * LIMIT, attempts, None);
     let done = tokio::time::timeout(LIMIT, done).await.expect("long before its deadline");
     let done = done.map(|(reply, _)| reply);
     let changes = fake.changes.lock().unwrap().clone();

@@ -7,13 +7,13 @@ use crate::handles::new_handle;
 use crate::kernel::callers::CallerKind;
 use crate::kernel::connection::request_id;
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome};
-use crate::locks::ticket::Ticket;
 use crate::operations::Mount;
+use crate::operations::calls::{Call, Effect};
 use crate::operations::export::ExportedInode;
 use crate::operations::names::NewInode;
 use crate::view::KernelView;
 use crate::view::replies::EntryRequest;
-use client::{Owner, begin, for_user, with_ticket};
+use client::{Owner, begin, for_user};
 use common::FileId;
 use fuser::{
     ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock,
@@ -45,7 +45,7 @@ pub struct FuseCall<'a> {
     pub user: u64,
     pub caller_kind: CallerKind,
     pub exported_inodes: Vec<ExportedInode>,
-    pub lock_ticket: Ticket,
+    pub work: Call,
 }
 
 /// How a request is treated if its worker dies before the reply. `write` overrides this for appends, which
@@ -60,6 +60,11 @@ fn replay_policy(op: Op) -> ReplayPolicy {
         Lookup | Getattr | Readlink | Open | Read | Write | Flush | Fsync | Opendir | Readdir
         | Readdirplus | Statfs | Getxattr | Listxattr | Lseek => ReplayPolicy::Safe,
     }
+}
+
+fn effect_of(op: Op) -> Effect {
+    let changes = matches!(op, Op::Write) || replay_policy(op) == ReplayPolicy::Never;
+    if changes { Effect::Change } else { Effect::Nothing }
 }
 
 impl Dispatcher {
@@ -109,7 +114,7 @@ impl Dispatcher {
                 user: req.uid().unwrap_or(u32::MAX).into(),
                 caller_kind,
                 exported_inodes: vec![],
-                lock_ticket: None,
+                work: Call::new(caller, effect_of(op)),
             },
             reply,
         ))
@@ -117,11 +122,24 @@ impl Dispatcher {
 }
 
 impl FuseCall<'_> {
+    /// Names an open file of the request. The call waits for what killed programs have begun there.
+    pub fn on_open(mut self, id: FileId) -> Self {
+        self.work.add_inode(id);
+        self
+    }
+
     /// Binds the call to the locks of `file`. If it `removes` data or a name, it is also bound to all locks of
     /// its process, unless that holds them for many clients.
     pub fn under_locks(mut self, file: Option<FileId>, removes: bool) -> Self {
         let thread = (removes && !self.is_from_nfs()).then_some(self.caller);
-        self.lock_ticket = self.mount.locks().ticket(file, thread);
+        self.work.locks = self.mount.locks().ticket(file, thread);
+        self.work.is_under_all_locks = thread.is_some() && self.work.locks.is_some();
+        self
+    }
+
+    /// Names the entry that the call removes or replaces.
+    pub fn unlinking(mut self, place: &EntryName) -> Self {
+        self.work.unlinked = self.mount.view().inodes().inode_named(place);
         self
     }
 
@@ -149,7 +167,7 @@ impl FuseCall<'_> {
         operation: O,
     ) -> impl Future<Output = Outcome<T>> + Send + use<T, F, O> {
         let operation = self.checked(operation(self.mount.clone()));
-        self.caller.run_killable(with_ticket(self.lock_ticket.clone(), operation), drop)
+        self.mount.calls().run(self.work.clone(), operation, drop)
     }
 
     /// Awaits `outcome`, then replies with its error, or passes its value to the callback `answer`.

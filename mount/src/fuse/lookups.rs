@@ -28,7 +28,9 @@ pub fn lookup(call: FuseCall<'_>, id: FileId, name: &OsStr, reply: ReplyEntry) {
     if call.is_from_nfs() {
         return nfs::lookup(call, request, reply);
     }
-    if let Some(found) = call.mount.lookups().cached_lookup(&request) {
+    if !call.mount.calls().must_wait(id)
+        && let Some(found) = call.mount.lookups().cached_lookup(&request)
+    {
         return call.mount.view().reply_lookup(reply, &request, found);
     }
 
@@ -59,7 +61,9 @@ pub fn getattr(
     if call.is_from_nfs() {
         return nfs::getattr(call, id, reply);
     }
-    if let Some(stat) = call.mount.stats().cached_attr(id, req.pid()) {
+    if !call.mount.calls().must_wait(id)
+        && let Some(stat) = call.mount.stats().cached_attr(id, req.pid())
+    {
         return call.mount.view().reply_attr(reply, &stat);
     }
 

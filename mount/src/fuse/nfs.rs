@@ -64,16 +64,16 @@ impl FuseCall<'_> {
         self.caller_kind == CallerKind::NfsServer
     }
 
-    /// Names an inode of the request. An NFS server may have found it by a stale handle, so `run` checks that.
+    /// Like `on_open`, for any inode. An NFS server may have found it by a stale handle, so `run` checks that.
     pub fn on(mut self, id: FileId) -> Self {
         self.exported_inodes.extend(self.is_from_nfs().then_some(ExportedInode { id, accepts_open: false }));
-        self
+        self.on_open(id)
     }
 
     /// Like `on`, for a request that must keep working for an open file.
     pub fn on_possibly_open(mut self, id: FileId) -> Self {
         self.exported_inodes.extend(self.is_from_nfs().then_some(ExportedInode { id, accepts_open: true }));
-        self
+        self.on_open(id)
     }
 
     /// Delays an operation until the inodes of `on` and `on_possibly_open` are checked.
@@ -98,7 +98,7 @@ impl FuseCall<'_> {
     pub fn range_change(&self, keeps_set_ids: bool) -> RangeChange {
         // See `synced_for_nfs`.
         let unsaved = if self.is_from_nfs() { Unsaved::Time } else { Unsaved::Data };
-        RangeChange { caller: self.caller, ticket: self.lock_ticket.clone(), keeps_set_ids, unsaved }
+        RangeChange { call: self.work.clone(), keeps_set_ids, unsaved }
     }
 
     /// Makes an NFS server's change of data durable before the reply, like its writes.

@@ -6,7 +6,7 @@
 //! only short data.
 
 use crate::fuse::admission::RequestTicket;
-use crate::kernel::CallingProcess;
+use crate::kernel::{CallingProcess, Outcome};
 use crate::operations::Mount;
 use client::{DiskRead, LARGE_BYTES, LocalRead, Uncached, begin, for_user};
 use common::FileId;
@@ -77,6 +77,22 @@ impl ReadDispatcher {
         });
     }
 
+    /// Like `answer`, when `earlier` has ended.
+    pub fn answer_after(
+        self: &Arc<ReadDispatcher>,
+        earlier: impl Future<Output = Outcome<()>> + Send + 'static,
+        wanted: ReadRequest,
+        reply: PendingReply,
+    ) {
+        let reads = self.clone();
+        begin(&self.runtime, async move {
+            match earlier.await {
+                Ok(()) => reads.locate_and_read(wanted, reply).await,
+                Err(e) => reply.to_kernel.error(e.into()),
+            }
+        });
+    }
+
     /// Reads from a local disk or its cache, on this thread. `then` gets the outcome and the buffer.
     fn read_local(&self, wanted: ReadRequest, uncached: Uncached, then: impl FnOnce(LocalRead, &[u8])) {
         BUFFER.with_borrow_mut(|buffer| {
@@ -106,7 +122,7 @@ impl ReadDispatcher {
             let placed = async move {
                 Ok(mount.reader().is_on_local_disk(wanted.id, wanted.offset, wanted.size).await)
             };
-            match wanted.caller.run_killable(placed, drop).await {
+            match wanted.caller.run_killable(placed).await {
                 Ok(true) => return self.read_local_blocking(wanted, reply),
                 Ok(false) => {}
                 Err(e) => return reply.to_kernel.error(e.into()),
@@ -119,7 +135,7 @@ impl ReadDispatcher {
         let ReadRequest { id, offset, size, caller, user } = wanted;
         let mount = self.mount.clone();
         let read = for_user(user, async move { mount.reader().read(id, offset, size).await });
-        match caller.run_killable(read, drop).await {
+        match caller.run_killable(read).await {
             Ok(parts) if parts.len() == 1 => reply.to_kernel.data(&parts[0]),
             Ok(parts) => {
                 reply.to_kernel.data_vectored(&Vec::from_iter(parts.iter().map(|part| IoSlice::new(part))))

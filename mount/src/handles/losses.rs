@@ -18,6 +18,7 @@ use std::sync::Arc;
 /// Flags in the journal record of a loss.
 const MAY_BE_CACHED: u64 = 1;
 const IS_REPORTED_FOR_MOUNT: u64 = 2;
+const IS_COPY: u64 = 4;
 
 pub struct WriteLosses {
     journal: Arc<Journal>,
@@ -97,6 +98,15 @@ impl WriteLosses {
         state.files.insert(file, loss);
     }
 
+    /// Saves an error that the open handles of a file still have, too. Whichever returns it first clears this.
+    pub fn add_copy(&self, file: FileId, errno: Errno) {
+        let is_only = self.state.lock().files.get(&file).is_none_or(|loss| loss.flags & IS_COPY != 0);
+        self.add(file, errno);
+        if let Some(loss) = self.state.lock().files.get_mut(&file).filter(|_| is_only) {
+            loss.add_flags(IS_COPY);
+        }
+    }
+
     /// Records that programs may still cache the lost data: they use no locks, so they cannot notice that the
     /// writer has exited.
     pub fn set_may_be_cached(&self, file: FileId) {
@@ -114,14 +124,13 @@ impl WriteLosses {
 
     /// Records that the process `pid` has received the file's write error from its own `close`.
     pub fn on_reported_to(&self, file: FileId, pid: u32) {
-        let is_its = |loss: &&mut WriteLoss| loss.forking_server.is_some_and(|server| server.has_pid(pid));
-        self.state
-            .lock()
-            .files
-            .get_mut(&file)
-            .filter(is_its)
-            .into_iter()
-            .for_each(|loss| loss.set_server(None));
+        let mut state = self.state.lock();
+        let Some(loss) = state.files.get_mut(&file) else { return };
+        if loss.flags & IS_COPY != 0 {
+            state.files.remove(&file);
+        } else if loss.forking_server.is_some_and(|server| server.has_pid(pid)) {
+            loss.set_server(None);
+        }
     }
 
     /// The forking server that still believes that the file's lost data was written.
@@ -188,6 +197,18 @@ mod tests {
         let next = WriteLosses::new(journal);
         next.resume(&mut inherited);
         next
+    }
+
+    #[test]
+    fn a_close_that_returns_an_error_clears_only_its_copy() {
+        let losses = WriteLosses::new(Journal::empty());
+        let copied = FileId(7);
+        let lost = FileId(8);
+        losses.add(lost, Errno::EIO);
+        [copied, lost].into_iter().for_each(|file| losses.add_copy(file, Errno::EIO));
+        let next = after_crash(&losses);
+        [copied, lost].into_iter().for_each(|file| next.on_reported_to(file, 1));
+        assert_eq!(next.files(), [lost]);
     }
 
     #[test]

@@ -26,7 +26,7 @@ impl Handles {
         for (file, open) in self.table().iter() {
             // An error that no program has got yet is also for the handles that will be opened.
             if let Some(error) = open.file.untold_error(open.file.known_errors()) {
-                self.losses.add(*file, error.into());
+                self.losses.add_copy(*file, error.into());
             }
             for handle in open.handles.values() {
                 handle

@@ -1,6 +1,6 @@
 //! Translates refusals and failures into error numbers for programs.
 
-use crate::kernel::process::check_not_killed;
+use crate::kernel::process::is_killed;
 use client::Error;
 use common::Code;
 use common::frozen_text::Subcode;
@@ -32,17 +32,18 @@ impl Errno {
         tracing::debug!(%error, errno = self.0, "a request was refused");
         self
     }
+
+    fn io_error(error: &Error) -> Errno {
+        if !is_killed() {
+            tracing::warn!(%error, "reported an I/O error to a program");
+        }
+        Errno::EIO
+    }
 }
 
 impl From<Error> for Errno {
     fn from(error: Error) -> Errno {
-        let Error::Refused(refusal) = &error else {
-            if let Err(killed) = check_not_killed() {
-                return killed;
-            }
-            tracing::warn!(%error, "reported an I/O error to a program");
-            return Errno::EIO;
-        };
+        let Error::Refused(refusal) = &error else { return Errno::io_error(&error) };
 
         let errno = match refusal.code {
             Code::NotFound | Code::NotInTrash => Errno::ENOENT,
@@ -68,10 +69,7 @@ impl From<Error> for Errno {
             Code::Locked => Errno::EAGAIN,
             Code::TooManyLocks => Errno::ENOLCK,
             Code::AttributesTooBig | Code::DiskFull | Code::MasterFull => Errno::ENOSPC,
-            _ => {
-                tracing::warn!(%error, "reported an I/O error to a program");
-                Errno::EIO
-            }
+            _ => Errno::io_error(&error),
         };
         errno.caused_by(&error)
     }

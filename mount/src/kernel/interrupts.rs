@@ -51,9 +51,9 @@ impl Interrupts {
 }
 
 /// Awaits a future, or returns `EINTR` when the program gets a signal. The kernel restarts the system call if
-/// the program wants that.
+/// the program wants that. Only the requests of `Interrupts::watch` end in this way.
 pub async fn interruptible<T>(what: impl Future<Output = T>) -> Outcome<T> {
-    let signal = SIGNAL.get();
+    let Ok(signal) = SIGNAL.try_with(Signal::clone) else { return Ok(what.await) };
     tokio::select! {
         biased;
         done = what => Ok(done),

@@ -2,10 +2,12 @@
 //! system call it is in. The mount reads both from `/proc`, if the program is visible there.
 
 use crate::kernel::errno::{Errno, Outcome};
-use crate::kernel::procfs;
+use crate::kernel::procfs::{self, ProcessStat};
+use client::KillNotice;
+use common::Time;
+use futures::future::BoxFuture;
 use std::future::{Future, pending};
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -39,6 +41,13 @@ const SYSCALL_READ_INTERVAL: Duration = Duration::from_micros(50);
 /// The id of the calling thread; 0 if the thread is outside the mount's PID namespace.
 #[derive(Clone, Copy, Debug)]
 pub struct CallingProcess(pub u32);
+
+/// What lets a thread act as the owner of other users' files, with its number in Linux.
+#[derive(Clone, Copy)]
+pub enum Capability {
+    Chown = 0,
+    Fowner = 3,
+}
 
 /// Whether `/proc` belongs to this process's own PID namespace. If not, its numbers are not those in FUSE
 /// requests.
@@ -92,13 +101,24 @@ impl CallingProcess {
         }
     }
 
-    /// Whether the thread has `CAP_CHOWN` or `CAP_FOWNER`; `false` if that is unknown.
-    pub async fn may_act_as_owner(self) -> bool {
-        const CHOWN_OR_FOWNER: u64 = 0b1001;
-        let set = client::task::spawn_blocking(move || {
-            u64::from_str_radix(procfs::field(&self.read_proc("status")?, "CapEff")?, 16).ok()
+    /// When the process began, by the clock of `boot_time`, and up to 10 ms too early. The process must be
+    /// waiting for a reply, since this blocks while `exec` closes its files.
+    pub fn started_at(self) -> Option<Time> {
+        const TICK_NS: u64 = 10_000_000;
+        Some(Time(ProcessStat::parse(&self.read_proc("stat")?)?.start_ticks * TICK_NS))
+    }
+
+    /// Whether the thread has a capability for the files of `owner`; `false` if that is unknown.
+    pub async fn has_capability(self, wanted: Capability, owner: u32) -> bool {
+        let may = client::task::spawn_blocking(move || {
+            let set = u64::from_str_radix(procfs::field(&self.read_proc("status")?, "CapEff")?, 16).ok()?;
+            // In another user namespace, capabilities hold only for the users that it maps.
+            let map = self.read_proc("uid_map");
+            let is_mapped = map == CallingProcess(std::process::id()).read_proc("uid_map")
+                || procfs::maps_user(&map?, owner);
+            Some(set & (1 << wanted as u32) != 0 && is_mapped)
         });
-        set.await.ok().flatten().is_some_and(|set| set & CHOWN_OR_FOWNER != 0)
+        may.await.ok().flatten() == Some(true)
     }
 
     /// Whether the thread is in `pwritev2` with `RWF_NOAPPEND`; `false` if that is unknown.
@@ -197,14 +217,23 @@ impl CallingProcess {
         }
     }
 
-    /// Carries out a request. If the program is killed meanwhile, this returns `EINTR`, and the request goes
-    /// on in the background, where `cleanup` receives its result.
+    /// Carries out a request. If the program is killed meanwhile, this gives the notice `kill`, leaves the rest
+    /// of the request to `adopt`, and returns `EINTR`.
+    pub fn run_until_killed<T: Send + 'static>(
+        self,
+        kill: Arc<KillNotice>,
+        operation: impl Future<Output = Outcome<T>> + Send + 'static,
+        adopt: impl FnOnce(BoxFuture<'static, Outcome<T>>) + Send + 'static,
+    ) -> impl Future<Output = Outcome<T>> + Send + 'static {
+        self.run_until_signal(|signals, _| signals.is_fatal(), RunningRequest::new(kill, operation), adopt)
+    }
+
+    /// Like `run_until_killed`, for a request that changes nothing, and so just goes on in the background.
     pub fn run_killable<T: Send + 'static>(
         self,
         operation: impl Future<Output = Outcome<T>> + Send + 'static,
-        cleanup: impl FnOnce(T) + Send + 'static,
     ) -> impl Future<Output = Outcome<T>> + Send + 'static {
-        self.run_until_signal(|signals, _| signals.is_fatal(), RunningRequest::new(operation), cleanup)
+        self.run_until_killed(Arc::default(), operation, |rest| drop(client::task::spawn(rest)))
     }
 
     /// Like `run_killable`, for the close of a file, which the kernel also requests for programs that have
@@ -213,22 +242,22 @@ impl CallingProcess {
         self,
         operation: impl Future<Output = Outcome<()>> + Send + 'static,
     ) -> impl Future<Output = Outcome<()>> + Send + 'static {
-        self.run_until_signal(Signals::should_abort_close, RunningRequest::new(operation), drop)
+        let request = RunningRequest::new(Arc::default(), operation);
+        self.run_until_signal(Signals::should_abort_close, request, |rest| drop(client::task::spawn(rest)))
     }
 
     async fn run_until_signal<T: Send + 'static>(
         self,
         is_over: fn(&Signals, Duration) -> bool,
-        RunningRequest { request, mut operation }: RunningRequest<T>,
-        cleanup: impl FnOnce(T) + Send + 'static,
+        RunningRequest { kill, mut operation }: RunningRequest<T>,
+        adopt: impl FnOnce(BoxFuture<'static, Outcome<T>>) + Send + 'static,
     ) -> Outcome<T> {
         tokio::select! {
             biased;
             done = &mut operation => done,
             () = self.wait_for_signals(is_over) => {
-                request.is_abandoned.store(true, Ordering::Release);
-                request.on_abandoned.notify_waiters();
-                client::task::spawn(async move { operation.await.map(cleanup) });
+                kill.give();
+                adopt(operation);
                 Err(Errno::EINTR)
             }
         }
@@ -236,15 +265,17 @@ impl CallingProcess {
 }
 
 struct RunningRequest<T> {
-    request: Arc<RequestState>,
+    kill: Arc<KillNotice>,
     /// Boxed, since the future is large, and each move would copy it.
-    operation: Pin<Box<dyn Future<Output = Outcome<T>> + Send>>,
+    operation: BoxFuture<'static, Outcome<T>>,
 }
 
 impl<T: Send + 'static> RunningRequest<T> {
-    fn new(operation: impl Future<Output = Outcome<T>> + Send + 'static) -> RunningRequest<T> {
-        let request = Arc::<RequestState>::default();
-        RunningRequest { operation: Box::pin(REQUEST.scope(request.clone(), operation)), request }
+    fn new(
+        kill: Arc<KillNotice>,
+        operation: impl Future<Output = Outcome<T>> + Send + 'static,
+    ) -> RunningRequest<T> {
+        RunningRequest { operation: Box::pin(KILL.scope(kill.clone(), operation)), kill }
     }
 }
 
@@ -327,47 +358,20 @@ impl Signals {
     }
 }
 
-/// A request that is carried out by `CallingProcess::run_killable`.
-#[derive(Default)]
-struct RequestState {
-    /// The program was killed, and does not wait for the answer any more.
-    is_abandoned: AtomicBool,
-    on_abandoned: Notify,
-}
-
 tokio::task_local! {
-    static REQUEST: Arc<RequestState>;
+    static KILL: Arc<KillNotice>;
 }
 
-/// Returns when the program that waits for this task's request is killed.
-async fn wait_until_abandoned() {
-    let Ok(request) = REQUEST.try_with(Arc::clone) else { return pending().await };
-    let on_abandoned = request.on_abandoned.notified();
-    tokio::pin!(on_abandoned);
-    on_abandoned.as_mut().enable();
-    if !request.is_abandoned.load(Ordering::Acquire) {
-        on_abandoned.await;
-    }
+/// Whether the program of this task's request was killed, and so gets no result.
+pub fn is_killed() -> bool {
+    KILL.try_with(|kill| kill.is_given()).unwrap_or(false)
 }
 
-/// Fails if the calling program was killed, since its change could now overwrite later changes.
-pub fn check_not_killed() -> Outcome<()> {
-    let is_abandoned = REQUEST.try_with(|request| request.is_abandoned.load(Ordering::Acquire));
-    if is_abandoned.unwrap_or(false) { Err(Errno::EINTR) } else { Ok(()) }
-}
-
-/// Sends a change to the masters, and gives up when the calling program is killed: the change must not
-/// overwrite later changes by other programs.
-pub async fn unless_killed<T>(change: impl Future<Output = client::Result<T>>) -> client::Result<T> {
-    let began = Instant::now();
-    tokio::select! {
-        biased;
-        () = wait_until_abandoned() => Err(client::Error::Unknown {
-            action: "have the masters change metadata".into(),
-            ms: began.elapsed().as_millis() as u64,
-            last: "the program was killed".into(),
-        }),
-        done = change => done,
+/// Returns when the program of this task's request is killed.
+pub async fn until_killed() {
+    match KILL.try_with(Arc::clone) {
+        Ok(kill) => kill.given().await,
+        Err(_) => pending().await,
     }
 }
 
@@ -462,14 +466,13 @@ mod tests {
         let (go, gone) = tokio::sync::oneshot::channel::<()>();
         let (sender, on_abandoned) = tokio::sync::oneshot::channel();
         let operation = async move {
-            assert!(check_not_killed().is_ok());
-            assert!(unless_killed(async { Ok(()) }).await.is_ok());
-            let changed = unless_killed(pending::<client::Result<()>>()).await;
-            assert!(changed.is_err() && check_not_killed().is_err());
-            assert!(unless_killed(async { Ok(()) }).await.is_err(), "the change would come too late");
-            gone.await.map_err(|_| Errno::EIO)
+            assert!(!is_killed());
+            until_killed().await;
+            assert!(is_killed());
+            gone.await.map_err(|_| Errno::EIO)?;
+            sender.send(()).map_err(|()| Errno::EIO)
         };
-        let done = tokio::spawn(caller.run_killable(operation, |()| sender.send(()).unwrap()));
+        let done = tokio::spawn(caller.run_killable(operation));
 
         // The test has not waited for the process yet, so `/proc` still shows its signals.
         program.kill().unwrap();

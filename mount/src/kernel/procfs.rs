@@ -1,4 +1,4 @@
-//! Parses the state of a process from `/proc/PID/stat` and `/proc/PID/status`.
+//! Parses the state of a process from its files in `/proc`.
 
 /// The fields of `/proc/PID/stat` that the mount uses.
 pub struct ProcessStat {
@@ -39,4 +39,26 @@ pub fn has_state(status: &str, states: &[char]) -> bool {
 /// Whether the process has freed its memory, which an exit does before it closes the files.
 pub fn is_exiting(status: &str) -> bool {
     field(status, "VmSize").is_none()
+}
+
+/// Whether the `uid_map` of another user namespace has this user of the reader's.
+pub fn maps_user(map: &str, user: u32) -> bool {
+    map.lines().any(|line| {
+        let numbers: Vec<u64> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+        matches!(numbers[..], [_, first, count] if (first..first + count).contains(&user.into()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_map_has_the_users_of_its_outer_ranges() {
+        let map = "         0       1000          1\n         1     100000      65536\n";
+        assert_eq!(
+            [0, 1000, 1001, 165_535, 165_536].map(|user| maps_user(map, user)),
+            [false, true, false, true, false]
+        );
+    }
 }

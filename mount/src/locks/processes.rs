@@ -3,7 +3,9 @@
 
 use crate::handles::Handles;
 use crate::journal::{InheritedRecords, Journal, Record, RecordKind};
-use common::FileId;
+use crate::kernel::CallingProcess;
+use client::boot_time;
+use common::{FileId, Time};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -12,16 +14,24 @@ pub(super) type HolderToken = Arc<()>;
 
 #[derive(Default)]
 pub(super) struct LockingProcesses {
-    holders: HashMap<u32, HolderToken>,
-    /// For each process, the file and the handle of each lost lock.
-    lost: HashMap<u32, HashMap<(FileId, u64), Record>>,
+    /// With the time of the process's last lock.
+    holders: HashMap<u32, (HolderToken, Time)>,
+    lost: HashMap<u32, LostLocks>,
+}
+
+#[derive(Default)]
+struct LostLocks {
+    /// A lock can outlive its process, so one that began after this time only has the same id.
+    locked_at: Time,
+    /// By the file and the handle.
+    records: HashMap<(FileId, u64), Record>,
 }
 
 impl LockingProcesses {
     pub fn resume(&mut self, inherited: &mut InheritedRecords, handles: &Handles) {
         for (record, [file, handle, pid], _) in inherited.take(RecordKind::LostLock) {
             if handles.contains(FileId(file), handle) {
-                self.lost.entry(pid as u32).or_default().insert((FileId(file), handle), record);
+                self.add_lost(pid as u32, FileId(file), handle, record);
             }
         }
     }
@@ -29,12 +39,20 @@ impl LockingProcesses {
     /// Records a new lock, which takes the place of those that the process has lost in this file.
     pub fn on_locked(&mut self, pid: u32, file: FileId) -> HolderToken {
         self.forget_lost(Some(pid), |of, _| of == file);
-        self.holders.entry(pid).or_default().clone()
+        let (token, locked_at) = self.holders.entry(pid).or_default();
+        *locked_at = boot_time();
+        token.clone()
     }
 
     pub fn on_lost(&mut self, journal: &Arc<Journal>, pid: u32, file: FileId, handle: u64) {
         let record = journal.add(RecordKind::LostLock, &[file.0, handle, pid.into()], &[]);
-        self.lost.entry(pid).or_default().insert((file, handle), record);
+        self.add_lost(pid, file, handle, record);
+    }
+
+    fn add_lost(&mut self, pid: u32, file: FileId, handle: u64, record: Record) {
+        let lost = self.lost.entry(pid).or_default();
+        lost.locked_at = self.holders.get(&pid).map_or_else(boot_time, |(_, locked_at)| *locked_at);
+        lost.records.insert((file, handle), record);
     }
 
     /// Records that a process has closed a descriptor of this handle; with `None`, that all of them are closed.
@@ -45,22 +63,25 @@ impl LockingProcesses {
     fn forget_lost(&mut self, by: Option<u32>, is_over: impl Fn(FileId, u64) -> bool) {
         self.lost.retain(|pid, locks| {
             if by.is_none_or(|by| by == *pid) {
-                locks.retain(|(file, handle), _| !is_over(*file, *handle));
+                locks.records.retain(|(file, handle), _| !is_over(*file, *handle));
             }
-            !locks.is_empty()
+            !locks.records.is_empty()
         });
     }
 
     pub fn forget_idle(&mut self) {
-        self.holders.retain(|_, token| Arc::strong_count(token) > 1);
+        self.holders.retain(|_, (token, _)| Arc::strong_count(token) > 1);
     }
 
     pub fn holds_lock(&self, pid: u32) -> bool {
-        self.holders.get(&pid).is_some_and(|token| Arc::strong_count(token) > 1)
+        self.holders.get(&pid).is_some_and(|(token, _)| Arc::strong_count(token) > 1)
     }
 
+    /// Whether a process that waits for a reply has lost a lock.
     pub fn has_lost_lock(&self, pid: u32) -> bool {
-        self.lost.contains_key(&pid)
+        let is_locker =
+            |lost: &LostLocks| CallingProcess(pid).started_at().is_none_or(|at| at <= lost.locked_at);
+        self.lost.get(&pid).is_some_and(is_locker)
     }
 
     pub fn has_losses(&self) -> bool {
@@ -69,5 +90,23 @@ impl LockingProcesses {
 
     pub fn is_empty(&self) -> bool {
         self.holders.is_empty() && self.lost.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_process_with_the_same_id_has_lost_nothing() {
+        let me = std::process::id();
+        let mut processes = LockingProcesses::default();
+        let _token = processes.on_locked(me, FileId(7));
+        processes.on_lost(&Journal::empty(), me, FileId(7), 1);
+        assert!(processes.has_lost_lock(me));
+
+        processes.holders.get_mut(&me).unwrap().1 = Time(0);
+        processes.on_lost(&Journal::empty(), me, FileId(7), 1);
+        assert!(!processes.has_lost_lock(me));
     }
 }

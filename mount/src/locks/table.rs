@@ -80,6 +80,8 @@ struct FileLocks {
     /// Whether any range was ever claimed. Unlocking does not flush, so data written under a lock can stay
     /// unsent until the claim is returned.
     was_claimed: bool,
+    /// Whether a program may have changed a mapping under an exclusive lock since the claim last shrank.
+    was_locked_for_writing: bool,
     /// Set if the last request for a claim got no answer, or the file could not be revalidated after it. Such a
     /// claim grants no lock, and is kept only to be returned.
     is_unconfirmed: bool,
@@ -133,6 +135,7 @@ impl FileLocks {
             claimed: LockRanges::default(),
             has_wide_claim: false,
             was_claimed: false,
+            was_locked_for_writing: false,
             is_unconfirmed: false,
             claim_mutex: Arc::default(),
             used_at: Instant::now(),
@@ -217,6 +220,7 @@ impl LockState {
             return LockAttempt::Unclaimed;
         }
 
+        file.was_locked_for_writing |= request.range.exclusive;
         let process = self.processes.on_locked(request.pid, request.target.file);
         let held = self.file(journal, request.target).owners.entry(request.owner).or_default();
         held._process = process;
@@ -406,6 +410,14 @@ impl LockTable {
         Some((holder, needed))
     }
 
+    /// Whether a file has had an exclusive lock since the last call.
+    pub(super) fn take_exclusive_use(&self, target: Lockable) -> bool {
+        let mut state = self.state();
+        let Some(file) = state.files.get_mut(&target) else { return false };
+        let is_still = file.owners.values().flat_map(OwnerLocks::all_ranges).any(|range| range.exclusive);
+        std::mem::replace(&mut file.was_locked_for_writing, is_still)
+    }
+
     /// Whether the claim has unlocked ranges that should be given back to the masters.
     pub(super) fn has_excess_claim(&self, target: Lockable, recalled: bool) -> bool {
         let state = self.state();
@@ -424,7 +436,7 @@ impl LockTable {
         }
     }
 
-    pub(super) fn unlock(&self, target: Lockable, owner: u64, first: u64, last: u64) -> Outcome<()> {
+    pub fn unlock(&self, target: Lockable, owner: u64, first: u64, last: u64) -> Outcome<()> {
         let mut state = self.state();
         if let Some(file) = state.files.get(&target) {
             file.check_range_limit(owner, |held| held.unlock(first, last))?;

@@ -1,12 +1,12 @@
 //! Decides on the arrival of a call whether it relies on locks, and stops it when they are lost.
 
 use super::Locks;
-use crate::kernel::{CallingProcess, check_not_killed};
+use crate::kernel::CallingProcess;
 use client::LockTicket;
 use common::{ClientId, Code, FileId, Refusal};
 use std::sync::Arc;
 
-/// What `client::with_ticket` takes. `None` if the call relies on no lock.
+/// The locks in a `client::CallTicket`. `None` if the call relies on no lock.
 pub type Ticket = Option<Arc<dyn LockTicket>>;
 
 struct CallUnderLocks {
@@ -19,9 +19,7 @@ impl LockTicket for CallUnderLocks {
     fn holder(&self) -> client::Result<ClientId> {
         let lost =
             || Refusal::new(Code::ClientEnded, "a lock is lost: close its file, and lock it again").into();
-        // The locks of a killed program pass on, although the lease lasts.
-        let is_alive = check_not_killed().is_ok();
-        self.locks.table.holder().filter(|present| is_alive && Some(*present) == self.holder).ok_or_else(lost)
+        self.locks.table.holder().filter(|present| Some(*present) == self.holder).ok_or_else(lost)
     }
 }
 

@@ -2,7 +2,7 @@
 //! `Saver` keeps the dirty mark raised meanwhile.
 
 use crate::handles::Handles;
-use crate::kernel::{Errno, Outcome, check_not_killed, unless_killed};
+use crate::kernel::{Errno, Outcome};
 use crate::operations::Mount;
 use crate::operations::open::seal_after_close;
 use crate::operations::rights::{AttrCaller, Rights, send_change};
@@ -84,7 +84,6 @@ impl AttrWriter<'_> {
 
         let (_guard, truncated) = if let Some(size) = size {
             let guard = self.pending.flush_for_change(&[], &[id]).await?;
-            check_not_killed()?;
             (guard, Some(self.truncate_file(id, size).await?))
         } else {
             if !changes.is_nothing()
@@ -136,7 +135,7 @@ impl AttrWriter<'_> {
             Some(file) => file.truncate(length, true).await,
             None => {
                 self.client.forget_mtime(id).await;
-                unless_killed(self.client.truncate(&inode_path(id), length)).await
+                self.client.truncate(&inode_path(id), length).await
             }
         };
         self.view.getattr_cache().forget(id);

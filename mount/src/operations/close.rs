@@ -2,7 +2,8 @@
 
 use crate::handles::is_writer;
 use crate::handles::losses::server::ClosingProcess;
-use crate::kernel::{CallingProcess, Outcome};
+use crate::handles::unfinished::Subject;
+use crate::kernel::{CallingProcess, Errno, Outcome, is_killed};
 use crate::operations::Mount;
 use client::{KnownErrors, OpenFile};
 use common::{FileId, Lockable};
@@ -24,19 +25,21 @@ impl Mount {
         let checked = self.loss_checks().check_handle(id, handle);
         let target = Lockable { file: id, flock: false };
         let locked = self.locks.table().has_locked(target, owner);
+        // A close releases all `fcntl` locks of its process on the file, whichever handle they were requested
+        // through. That cannot wait for the flush: if the process is killed, the next one can have its owner.
+        let unlocked = if locked { self.locks.table().unlock(target, owner, 0, u64::MAX) } else { Ok(()) };
         // `close` need not repeat errors that `fsync` has returned. Read-only handles get no write errors.
         let known =
             if is_writer(handle) { self.handles.known_errors(id, handle.0) } else { KnownErrors::ALL };
-        if !locked && checked.is_ok() && (self.try_close_delayed(id) || self.try_close_clean(id, known)) {
+        let is_quiet = !locked && !self.calls().must_wait(id);
+        if is_quiet && checked.is_ok() && (self.try_close_delayed(id) || self.try_close_clean(id, known)) {
             return None;
         }
         let mount = self.clone();
         Some(async move {
             let flushed = checked.and(mount.flush(id, known).await);
-            // A close releases all `fcntl` locks of its process on the file, whichever handle they were
-            // requested through.
-            let unlocked = if locked { mount.locks.unlock(target, owner, 0, u64::MAX).await } else { Ok(()) };
-            flushed.and(unlocked)
+            let returned = if locked { mount.locks.return_if_contended(target).await } else { Ok(()) };
+            flushed.and(unlocked).and(returned)
         })
     }
 
@@ -52,11 +55,12 @@ impl Mount {
         }
 
         let has_locks = || self.locks.table().has_lock_through(id, handle.0);
-        let is_delayed = !has_locks() && self.pending.has_unsent_name(id);
+        let is_quiet = || !has_locks() && !self.calls().must_wait(id);
+        let is_delayed = is_quiet() && self.pending.has_unsent_name(id);
         let is_done = if is_delayed {
             !self.pending.is_written_since_close(id) || self.try_close_delayed(id)
         } else {
-            self.try_close_clean(id, KnownErrors::ALL) && !has_locks()
+            self.try_close_clean(id, KnownErrors::ALL) && is_quiet()
         };
         if is_done {
             self.close(id, handle);
@@ -127,10 +131,16 @@ impl Mount {
     /// Like `sync_ignoring`, for a program's `fsync`. Each handle returns an error once.
     pub(super) async fn sync(&self, id: FileId, handle: FileHandle) -> Outcome<Arc<OpenFile>> {
         let synced = self.sync_ignoring(id, self.handles.known_errors(id, handle.0)).await;
-        if synced.is_err() {
+        synced.inspect_err(|errno| self.on_sync_failed(id, handle, *errno))
+    }
+
+    /// A killed program does not get the error, so it is kept for the file's next `fsync`.
+    fn on_sync_failed(&self, id: FileId, handle: FileHandle, errno: Errno) {
+        if is_killed() {
+            self.handles.losses().add_copy(id, errno);
+        } else {
             self.handles.mark_errors_known(id, handle.0);
         }
-        synced
     }
 
     /// Like `sync`, for a synchronous write. Ignores the `earlier` errors, which `fsync` still returns.
@@ -141,11 +151,12 @@ impl Mount {
         earlier: KnownErrors,
     ) -> Outcome<()> {
         let synced = self.sync_ignoring(id, earlier.max(self.handles.known_errors(id, handle.0))).await;
-        synced.map(drop).inspect_err(|_| self.handles.mark_errors_known(id, handle.0))
+        synced.map(drop).inspect_err(|errno| self.on_sync_failed(id, handle, *errno))
     }
 
     /// Syncs a file for `close`, and reports its writes to the masters. Ignores the `known` write errors.
     async fn flush(&self, id: FileId, known: KnownErrors) -> Outcome<()> {
+        self.handles.unfinished().wait_for([Subject::Inode(id)]).await;
         let file = self.sync_ignoring(id, known).await?;
         // With write-behind, a large new file has its name when `close` returns.
         self.pending.flush_all().await?;
@@ -189,7 +200,7 @@ impl Mount {
         let losses = self.handles.losses();
         let is_lost = self.loss_checks().check_handle(id, handle).is_err();
         if is_writer(handle) {
-            match ClosingProcess::of(caller).await {
+            match if is_killed() { ClosingProcess::Exited } else { ClosingProcess::of(caller).await } {
                 ClosingProcess::Running => losses.on_reported_to(id, caller.0),
                 ClosingProcess::ExitedChildOf(server) if is_lost => losses.set_server(id, server),
                 ClosingProcess::Exited if is_lost => {}

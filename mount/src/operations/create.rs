@@ -1,6 +1,7 @@
 //! Creation of files that programs open with `O_CREAT` and that the kernel has not found in its lookup.
 
-use crate::kernel::{CallingProcess, EntryName, Errno, Outcome, unless_killed};
+use crate::kernel::{EntryName, Errno, Outcome};
+use crate::operations::calls::Call;
 use crate::operations::{Mount, path_of};
 use crate::pending::AffectedName;
 use client::{Attr, Error, ExactStat, Owner, Unsaved};
@@ -27,8 +28,9 @@ impl Mount {
         owner: Owner,
         handle: FileHandle,
         exclusive: bool,
-        caller: CallingProcess,
+        call: Call,
     ) -> Outcome<Attr> {
+        let caller = call.caller;
         let mount = self.clone();
         let unused = self.clone();
         let name = place.clone();
@@ -55,14 +57,14 @@ impl Mount {
         };
 
         let close = move |made: Option<Attr>| made.iter().for_each(|attr| unused.close(attr.file, handle));
-        if let Some(attr) = caller.run_killable(delayed, close).await? {
+        if let Some(attr) = self.calls().run(call.clone(), delayed, close).await? {
             return Ok(attr);
         }
 
         let mount = self.clone();
         let name = place.clone();
         let made = async move { mount.make_file(&name, mode, owner, exclusive, caller.0).await };
-        let seen = caller.run_killable(made, drop).await?;
+        let seen = self.calls().run(call, made, drop).await?;
 
         if !self.view.is_strict() {
             self.pending.new_files().on_created(seen.attr.clone(), place, caller.0);
@@ -110,11 +112,11 @@ impl Mount {
     /// Creates an empty file, together with its first chunk if it will probably get data soon.
     async fn make_empty_file(&self, path: &[u8], mode: u32, owner: Owner) -> client::Result<ExactStat> {
         let chunk = self.handles.expects_data();
-        let made = unless_killed(self.client.make_file(path.to_vec(), mode, owner, chunk)).await;
+        let made = self.client.make_file(path.to_vec(), mode, owner, chunk).await;
         if chunk && is_refused(&made, &[Code::NoServers, Code::QuotaExceeded]) {
             // An empty file needs no space. The first write requests a chunk, and fails if there is no space
             // for it.
-            unless_killed(self.client.make_file(path.to_vec(), mode, owner, false)).await
+            self.client.make_file(path.to_vec(), mode, owner, false).await
         } else {
             made
         }

@@ -1,7 +1,7 @@
 //! `Names` adds, removes and moves names: in a delegated directory if that is possible, and otherwise at the
 //! masters.
 
-use crate::kernel::{EntryName, Errno, Outcome, check_not_killed, unless_killed};
+use crate::kernel::{EntryName, Errno, Outcome, is_killed};
 use crate::operations::stats::Stats;
 use crate::operations::{Mount, path_of};
 use crate::pending::{AffectedName, PendingChanges};
@@ -64,14 +64,10 @@ impl Names<'_> {
         let _guard = self.pending.flush_for_change(&[AffectedName::NewOrDirectory(place)], &[]).await?;
         let client = self.client;
         let made = match new {
-            NewInode::EmptyFile => {
-                unless_killed(client.make_file(path, mode, owner, false)).await.map(|seen| seen.attr)
-            }
-            NewInode::Directory => unless_killed(client.make_directory(path, mode, owner)).await,
-            NewInode::Symlink(target) => unless_killed(client.make_symlink(path, &target, owner)).await,
-            NewInode::Special(kind, device) => {
-                unless_killed(client.make_special(path, kind, device, mode, owner)).await
-            }
+            NewInode::EmptyFile => client.make_file(path, mode, owner, false).await.map(|seen| seen.attr),
+            NewInode::Directory => client.make_directory(path, mode, owner).await,
+            NewInode::Symlink(target) => client.make_symlink(path, &target, owner).await,
+            NewInode::Special(kind, device) => client.make_special(path, kind, device, mode, owner).await,
         };
 
         self.pending.avoid_delegation_if_unknown(place.directory, &made);
@@ -95,13 +91,13 @@ impl Names<'_> {
             };
             let _guard = self.pending.flush_for_change(&[name], &[]).await?;
             let kind = if is_directory { ExpectedKind::Directory } else { ExpectedKind::NoDirectory };
-            let removed = unless_killed(self.client.remove(path, kind, user)).await;
+            let removed = self.client.remove(path, kind, user).await;
             self.pending.avoid_delegation_if_unknown(place.directory, &removed);
             removed?;
         }
         // Forget the name now. Otherwise returning the delegation would invalidate it, and could block on the
         // directory's lock, which the kernel holds during `rmdir`.
-        if check_not_killed().is_ok() {
+        if !is_killed() {
             self.view.on_name_removed(place);
         }
         Ok(())
@@ -129,10 +125,8 @@ impl Names<'_> {
             .flush_for_change(&[AffectedName::Unlinked(&old), AffectedName::Unlinked(&new)], &[])
             .await?;
         let renamed = match flags {
-            _ if moves => unless_killed(self.client.move_name(from, to, replace, user)).await.map(Some),
-            RenameFlags::RENAME_EXCHANGE => {
-                unless_killed(self.client.exchange(from, to, user)).await.map(|()| None)
-            }
+            _ if moves => self.client.move_name(from, to, replace, user).await.map(Some),
+            RenameFlags::RENAME_EXCHANGE => self.client.exchange(from, to, user).await.map(|()| None),
             _ => return Err(Errno::EINVAL),
         };
 
@@ -162,7 +156,7 @@ impl Names<'_> {
         // Send only after the lookup above, since sending can invalidate the cached entry that it uses.
         self.pending.send_deferred(id).await;
         let requested_at = Instant::now();
-        let linked = unless_killed(self.client.link(from, to)).await;
+        let linked = self.client.link(from, to).await;
         self.pending.avoid_delegation_if_unknown(place.directory, &linked);
         match linked {
             Err(e) if e.code() == Some(Code::IsADirectory) => Err(Errno::EPERM.caused_by(&e)),

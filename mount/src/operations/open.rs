@@ -4,8 +4,9 @@
 use crate::handles::early_reads::{FirstRead, PREFETCH_BYTES};
 use crate::handles::small_files::is_small_and_sealed;
 use crate::handles::{Handles, is_writer};
-use crate::kernel::{CallingProcess, Errno, Outcome};
+use crate::kernel::{Errno, Outcome};
 use crate::operations::Mount;
+use crate::operations::calls::Call;
 use crate::operations::lengths::Refresher;
 use crate::operations::rights::Rights;
 use crate::operations::stats::Stats;
@@ -47,12 +48,13 @@ impl Mount {
         id: FileId,
         handle: FileHandle,
         flags: i32,
-        caller: CallingProcess,
+        call: Call,
     ) -> Outcome<()> {
-        self.view.create_retries().on_opened(caller.0);
+        self.view.create_retries().on_opened(call.caller.0);
         if id.is_in_snapshot() && (is_writer(handle) || flags & libc::O_TRUNC != 0) {
             return Err(Errno::EROFS);
         }
+        let mount = self.clone();
         let unused = self.clone();
         let opened = async move {
             let must_fail = self.loss_checks().must_fail_new_handle(id, flags).await?;
@@ -63,7 +65,7 @@ impl Mount {
             }
             Ok(())
         };
-        caller.run_killable(opened, move |()| unused.close(id, handle)).await
+        mount.calls().run(call, opened, move |()| unused.close(id, handle)).await
     }
 }
 

@@ -3,7 +3,7 @@
 
 use crate::handles::Handles;
 use crate::handles::RightsRequest::{Answered, Overdue};
-use crate::kernel::{CallingProcess, Errno, Outcome, check_not_killed, unless_killed};
+use crate::kernel::{CallingProcess, Capability, Errno, Outcome};
 use crate::operations::Mount;
 use crate::operations::stats::Stats;
 use crate::pending::PendingChanges;
@@ -41,7 +41,7 @@ pub(super) async fn send_change(
     mut changes: Changes,
 ) -> client::Result<CachedStat> {
     loop {
-        match unless_killed(client.change_assuming(assumed, changes)).await {
+        match client.change_assuming(assumed, changes).await {
             Err(error) if error.code() == Some(Code::ConditionFailed) && assumed.mode.is_some() => {}
             done => return done,
         }
@@ -157,8 +157,7 @@ impl Rights<'_> {
         } else {
             Box::pin(self.find_new_set_ids(id)).await
         };
-        // Later writes can overtake these waits, so the call of a killed program ends after them.
-        let Some(mut left) = left else { return check_not_killed() };
+        let Some(mut left) = left else { return Ok(()) };
 
         self.pending.send_deferred(id).await;
         let changes = Changes { mode: Some(left), ..Changes::default() };
@@ -171,26 +170,33 @@ impl Rights<'_> {
         self.view.inodes().record_mode(id, left);
         // After a direct write, the kernel would otherwise keep the old mode cached.
         self.view.invalidate_open_attr(id);
-        check_not_killed()
+        Ok(())
     }
 
     /// Refuses a change that the kernel has allowed because it takes `user` for the owner, if the inode has
     /// another one by now. `None` stands for root.
-    pub async fn check_still_owner(&self, id: FileId, user: Option<u32>, thread: u32) -> Outcome<AttrCaller> {
+    pub async fn check_still_owner(
+        &self,
+        id: FileId,
+        user: Option<u32>,
+        thread: u32,
+        or_has: Capability,
+    ) -> Outcome<AttrCaller> {
         let privileged = AttrCaller { thread, owner: None };
         let Some(user) = user else { return Ok(privileged) };
-        // This is unknown for a file that the kernel has from an earlier worker.
-        let assumed = self.view.kernel_owner(id);
-        if assumed.is_some_and(|owner| owner != user) {
+        if self.view.kernel_owner(id).is_some_and(|owner| owner != user) {
             return Ok(privileged);
         }
 
-        if self.leased_rights(id).map(|attr| attr.uid).or_else(|| self.recent_owner(id)) == Some(user)
-            || Box::pin(self.current_rights(id)).await?.uid == user
-        {
+        let owner = match self.leased_rights(id).map(|attr| attr.uid).or_else(|| self.recent_owner(id)) {
+            Some(owner) if owner == user => owner,
+            _ => Box::pin(self.current_rights(id)).await?.uid,
+        };
+        if owner == user {
             return Ok(AttrCaller { thread, owner: Some(user) });
         }
-        let is_allowed = assumed.is_none() && CallingProcess(thread).may_act_as_owner().await;
+        // The kernel may have ignored the last reply, and allowed the change for a capability.
+        let is_allowed = CallingProcess(thread).has_capability(or_has, owner).await;
         if is_allowed { Ok(privileged) } else { Err(Errno::EPERM) }
     }
 

@@ -2,6 +2,7 @@
 //! crash has lost.
 
 use crate::handles::Handles;
+use crate::handles::unfinished::Subject;
 use crate::handles::unsaved::DirtyGuard;
 use crate::kernel::Outcome;
 use crate::operations::Mount;
@@ -84,8 +85,9 @@ impl Saver<'_> {
         self.pending.new_files().has_unsent(id) || self.pending.has_unsent_name(id)
     }
 
-    /// Flushes all open files. Errors of earlier writes stay with their files.
+    /// Flushes all open files, after the changes of killed programs. Errors of earlier writes stay with their files.
     async fn flush_open_files(&self) -> Vec<client::Result<()>> {
+        self.handles.unfinished().wait_for([Subject::Worker]).await;
         let save = async |id| {
             let Some(file) = self.handles.get(id) else { return Ok(()) };
             self.pending.send_deferred(id).await;

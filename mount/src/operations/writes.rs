@@ -1,12 +1,12 @@
 //! Changes the data of open files: writes, copies by reference, and allocations.
 
-use crate::kernel::{CallingProcess, Errno, Outcome, check_not_killed};
-use crate::locks::ticket::Ticket;
+use crate::kernel::{CallingProcess, Errno, Outcome};
 use crate::operations::Mount;
+use crate::operations::calls::{Call, Effect};
 use crate::view::file_views::{OverwriteGuard, WriteGuard};
 use bytes::Bytes;
 use client::file_view::WritePath;
-use client::{Gathered, KnownErrors, OpenFile, Unsaved, check_ticket, with_ticket};
+use client::{Gathered, KnownErrors, OpenFile, Unsaved, check_ticket};
 use common::FileId;
 use fuser::FileHandle;
 use futures::future::FutureExt;
@@ -55,8 +55,7 @@ impl WriteRequest {
 
 /// A call of `fallocate` or `copy_file_range`.
 pub struct RangeChange {
-    pub caller: CallingProcess,
-    pub ticket: Ticket,
+    pub call: Call,
     pub keeps_set_ids: bool,
     /// What a crash can lose after the reply.
     pub unsaved: Unsaved,
@@ -90,10 +89,10 @@ impl Mount {
     pub fn write(
         self: &Arc<Self>,
         request: WriteRequest,
-        ticket: Ticket,
+        mut call: Call,
         data: &[u8],
     ) -> WriteStart<impl Future<Output = Outcome<usize>> + Send + use<>> {
-        let WriteRequest { id, offset, path, is_write_back, caller, .. } = request;
+        let WriteRequest { id, offset, path, is_write_back, .. } = request;
         let end = offset.saturating_add(data.len() as u64);
         // An append is durable before the reply, so a crash can lose only its modification time. The same
         // holds for the write of an NFS server, which the kernel sends again to the next worker.
@@ -108,8 +107,9 @@ impl Mount {
         let writing = if is_write_back { None } else { self.view.begin_write(id, end, path) };
 
         // Buffered data is sent without a ticket, so its chunk must exist before.
-        let may_buffer =
-            ticket.is_none() || self.handles.open_file(id).is_ok_and(|file| file.has_chunk_at(offset));
+        let may_buffer = !self.calls().must_wait(id)
+            && (call.locks.is_none()
+                || self.handles.open_file(id).is_ok_and(|file| file.has_chunk_at(offset)));
         let must_clear = may_buffer && !request.keeps_set_ids && !self.rights().lacks_set_ids(id);
         let gathered = if may_buffer && !must_clear { self.try_buffer(request, data) } else { Gathered::Not };
         let step = match gathered {
@@ -127,15 +127,18 @@ impl Mount {
             }
         };
         let mount = self.clone();
-        // This part continues in the background if the program is killed.
+        if path == WritePath::Buffered || gathered != Gathered::Not {
+            call.effect = Effect::BegunChange;
+        }
         let rest = async move {
             let len = mount.finish_write(request, step, len).await?;
             drop(changing);
             mount.saver().lower_dirty_mark(id);
             Ok(len)
         };
+        let rest = self.calls().run(call, rest, drop);
         let outcome = async move {
-            let len = caller.run_killable(with_ticket(ticket, rest), drop).await;
+            let len = rest.await;
             let end = offset + len.unwrap_or(0) as u64;
             WriteGuard::finish(writing.map(|writing| writing.with_end(end)), len).await
         };
@@ -270,7 +273,6 @@ impl Mount {
         if self.pending.new_files().has_unsent(id) {
             // The masters must get a deferred mode first, since it decides who may read the new data.
             self.pending.send_deferred(id).await;
-            check_not_killed()?;
         }
 
         let appends = request.appends();
@@ -326,7 +328,8 @@ impl Mount {
         at: u64,
         change: RangeChange,
     ) -> Outcome<u64> {
-        let RangeChange { caller, ticket, keeps_set_ids, unsaved } = change;
+        let RangeChange { call, keeps_set_ids, unsaved } = change;
+        let mount = self.clone();
         let range = range.start..range.end.min(range.start.saturating_add(CLONE_BYTES_MAX));
         let writing =
             self.view.begin_write(to, at.saturating_add(range.end - range.start), WritePath::Direct);
@@ -335,7 +338,7 @@ impl Mount {
             self.saver().with_dirty_mark(to, unsaved, self.clone_range(from, range, to, at)).await
         };
         // After `EOPNOTSUPP` the kernel copies the data itself, through its page cache.
-        let len = caller.run_killable(with_ticket(ticket, cloned), drop).await;
+        let len = mount.calls().run(call, cloned, drop).await;
         let len = len.and_then(|len| if len > 0 { Ok(len) } else { Err(Errno::EOPNOTSUPP) });
         WriteGuard::finish(writing.map(|writing| writing.with_end(at + len.unwrap_or(0))), len).await
     }
@@ -356,7 +359,6 @@ impl Mount {
         let _guard = self.pending.flush_for_change(&[], &[to]).await?;
         let from = self.handles.open_file(from)?;
         let to = self.handles.open_file(to)?;
-        check_not_killed()?;
 
         if self.view.is_strict() {
             from.revalidate(None).await;
@@ -373,7 +375,8 @@ impl Mount {
         mode: i32,
         change: RangeChange,
     ) -> Outcome<()> {
-        let RangeChange { caller, ticket, keeps_set_ids, unsaved } = change;
+        let RangeChange { call, keeps_set_ids, unsaved } = change;
+        let mount = self.clone();
         if mode & !(libc::FALLOC_FL_KEEP_SIZE | ZEROING_MODES) != 0 {
             return Err(Errno::EOPNOTSUPP);
         }
@@ -390,7 +393,7 @@ impl Mount {
             )
             .await
         };
-        WriteGuard::finish(writing, caller.run_killable(with_ticket(ticket, allocated), drop).await).await
+        WriteGuard::finish(writing, mount.calls().run(call, allocated, drop).await).await
     }
 
     async fn zero_or_extend(
@@ -403,13 +406,11 @@ impl Mount {
         let file = self.handles.open_file(id)?;
         self.view.forget_contents(id);
         let _guard = self.pending.flush_for_change(&[], &[id]).await?;
-        check_not_killed()?;
 
         let others = file.known_errors();
         if mode & ZEROING_MODES == 0 {
             // Programs allocate to learn early that their data will not fit.
             self.client.check_room(id, file.length().await?, range.clone()).await?;
-            check_not_killed()?;
         }
 
         // A quota can refuse this step, and the data must be unchanged then.

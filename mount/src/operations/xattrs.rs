@@ -1,7 +1,7 @@
 //! `Xattrs` reads and changes extended attributes, and the access control lists among them. Where such a list
 //! affects the mode, `AttrWriter` changes that.
 
-use crate::kernel::{CallingProcess, Errno, Outcome, unless_killed};
+use crate::kernel::{CallingProcess, Capability, Errno, Outcome};
 use crate::operations::Mount;
 use crate::operations::attributes::AttrWriter;
 use crate::operations::rights::{AttrCaller, Rights};
@@ -64,8 +64,10 @@ impl Xattrs<'_> {
         caller: XattrCaller,
     ) -> Outcome<()> {
         let XattrCaller { thread, uid, gid, keeps_set_ids } = caller;
-        let caller =
-            self.rights.check_still_owner(id, uid.filter(|_| ACL_XATTRS.contains(&name)), thread).await?;
+        let caller = self
+            .rights
+            .check_still_owner(id, uid.filter(|_| ACL_XATTRS.contains(&name)), thread, Capability::Fowner)
+            .await?;
         if name == ACL_XATTRS[0] && !keeps_set_ids {
             self.clear_foreign_set_gid(id, caller, gid).await?;
         }
@@ -77,8 +79,10 @@ impl Xattrs<'_> {
     }
 
     pub async fn remove_xattr(&self, id: FileId, name: &[u8], uid: Option<u32>, thread: u32) -> Outcome<()> {
-        let caller =
-            self.rights.check_still_owner(id, uid.filter(|_| ACL_XATTRS.contains(&name)), thread).await?;
+        let caller = self
+            .rights
+            .check_still_owner(id, uid.filter(|_| ACL_XATTRS.contains(&name)), thread, Capability::Fowner)
+            .await?;
         match self.change_xattr(id, name, None, Some(true), caller).await {
             // Each file has an access control list, if only in its permission bits.
             Err(Errno::ENODATA) if ACL_XATTRS.contains(&name) => Ok(()),
@@ -98,7 +102,7 @@ impl Xattrs<'_> {
     ) -> Outcome<()> {
         let assumed = AssumedRights { file: id, owner: caller.owner, mode: None };
         let _guard = self.pending.flush_for_change(&[], &[id]).await?;
-        unless_killed(self.client.set_xattr_assuming(assumed, name, value, exists)).await?;
+        self.client.set_xattr_assuming(assumed, name, value, exists).await?;
         if value.is_some() {
             self.view.inodes().record_xattr(id, name);
         }

@@ -294,6 +294,7 @@ impl PendingChanges {
         if !sender.ensure_delegated(name.directory).await? {
             return Ok(None);
         }
+        check_ticket()?;
         // Without a reserved file, the masters create one, or refuse with the reason.
         let Some((reserved, chunk)) = sender.take_reserved_file(name.directory).await else {
             return Ok(None);

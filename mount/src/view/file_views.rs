@@ -1,8 +1,8 @@
 //! Feeds local writes and the lengths that the masters report into `client::file_view`, and applies its
 //! decisions: which length the kernel gets, and which pages to invalidate around a write.
 
-use crate::kernel::Outcome;
 use crate::kernel::attr::KernelAttr;
+use crate::kernel::{Outcome, until_killed};
 use crate::view::KernelView;
 use bytes::Bytes;
 use client::file_view::{Age, FileView, Measured, Overtaken, Overwrite, WritePath};
@@ -25,7 +25,8 @@ const CONGESTED_INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 const BUFFERED_INVALIDATION_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Waits for the page invalidation of a write. Times out if the invalidation seems blocked by the write
-/// itself; it then continues in the background.
+/// itself; it then continues in the background. So it does after a kill, since later calls lock pages, and then
+/// wait for the write.
 async fn wait_for_invalidation(path: WritePath, dropped: impl Future) {
     let permit = (path == WritePath::Direct).then(|| INVALIDATION_PERMITS.try_acquire());
     let limit = match permit {
@@ -33,7 +34,11 @@ async fn wait_for_invalidation(path: WritePath, dropped: impl Future) {
         Some(Ok(_)) => Duration::MAX,
         Some(Err(_)) => CONGESTED_INVALIDATION_TIMEOUT,
     };
-    let _ = tokio::time::timeout(limit, dropped).await;
+    tokio::select! {
+        biased;
+        _ = tokio::time::timeout(limit, dropped) => {}
+        () = until_killed() => {}
+    }
 }
 
 pub fn measurement_of(attr: &Attr, age: Age) -> Measured {
@@ -163,6 +168,13 @@ impl KernelView {
         let Overtaken { write, must_repeat } =
             self.inodes.with_view(id, |view| view.check_buffered(offset, data, thread))??;
         Some((OverwriteGuard { view: self.clone(), id, path: WritePath::Buffered, write }, must_repeat))
+    }
+
+    /// Invalidates an inode that the call of a killed program may have changed. The calls that wait for this can
+    /// have pages locked, like a buffered write.
+    pub async fn invalidate_after_kill(&self, id: FileId) {
+        self.forget_contents(id);
+        wait_for_invalidation(WritePath::Buffered, self.invalidate_pages(id, 0, 0)).await;
     }
 
     /// Whether the kernel may have pages that a direct write at this offset makes stale.

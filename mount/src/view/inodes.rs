@@ -339,6 +339,11 @@ impl KernelInodes {
         other.filter(|_| exchanges).into_iter().for_each(|id| table.add_name(old, id));
     }
 
+    pub fn inode_named(&self, place: &EntryName) -> Option<FileId> {
+        let table = self.table();
+        Some(names::inode_of(&table.records, table.names.find(&table.records, place)?))
+    }
+
     pub fn names_of(&self, id: FileId) -> Vec<EntryName> {
         let table = self.table();
         let names = table.inodes.get(id).into_iter().flat_map(Inode::names);

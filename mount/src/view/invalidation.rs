@@ -72,7 +72,7 @@ impl KernelView {
                 "this kernel cannot expire names, so it caches none; with Linux 6.5, paths are faster"
             );
         }
-        self.kernel.get_or_init(|| KernelNotifier { notifier, pool: isolation, device, can_expire_names });
+        let _ = self.kernel.set(KernelNotifier { notifier, pool: isolation, device, can_expire_names });
         Ok(())
     }
 
@@ -208,6 +208,13 @@ impl KernelView {
     pub async fn invalidate_pages(&self, id: FileId, offset: i64, len: i64) {
         let ino = self.ino(id);
         self.notify_kernel(move |kernel| kernel.inval_inode(ino, offset, len)).await;
+    }
+
+    /// Has the changes of a file's mappings written back, also those from before this worker. FUSE can do that
+    /// only by invalidating the pages.
+    pub async fn write_back(&self, id: FileId) {
+        self.kernel.wait().await;
+        self.invalidate_pages(id, 0, 0).await;
     }
 
     /// Extends the kernel's length of a file by storing the last byte, then invalidates that byte's page.

@@ -1,7 +1,7 @@
 //! Tests of locks between machines, with two mounts of one cluster.
 
 use crate::rounds;
-use crate::support::mounted_cluster::{MountedCluster, MountedDirectory};
+use crate::support::mounted_cluster::{MountedCluster, MountedDirectory, end_mapping};
 use crate::support::needs::{Need, require};
 use crate::support::wait::until;
 use ops::cluster::signal;
@@ -165,4 +165,26 @@ fn a_program_that_waits_for_a_lock_can_be_interrupted() {
     a.unlock().unwrap();
     let b = open(&other.point.join("f"));
     until("the lock is not released", || !is_locked(b.try_lock()));
+}
+
+#[test]
+fn a_lock_passes_on_with_the_changes_of_a_mapping() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = MountedDirectory::new(&[]);
+    let other = m.again("other", &[]);
+    let path = m.at("f");
+    fs::write(&path, "initial").unwrap();
+    let here = open(&path);
+    let there = open(&other.point.join("f"));
+
+    here.lock().unwrap();
+    let mapping = m.map_file(&[path.as_os_str(), "0".as_ref()]);
+    here.unlock().unwrap();
+    there.lock().unwrap();
+    let mut seen = [0; 7];
+    there.read_exact_at(&mut seen, 0).unwrap();
+    end_mapping(mapping);
+    assert_eq!(&seen, b"changed");
 }

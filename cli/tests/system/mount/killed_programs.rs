@@ -190,3 +190,30 @@ os.fsync(file)' "$0""#;
     end_mapping(mapping);
     assert_eq!(m.runtime.block_on(m.client.read("/f")).unwrap(), b"changed");
 }
+
+#[test]
+fn the_lost_data_of_a_killed_program_fails_the_next_fsync_with_eio() {
+    const WRITER: &str = r#"exec python3 -uc '
+import os, sys
+file = os.open(sys.argv[1], os.O_WRONLY)
+input("?")
+os.pwrite(file, b"new", 0)
+os.close(file)' "$0""#;
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&["--wait", "4"]);
+    m.runtime.block_on(m.client.write("/f", "old")).unwrap();
+    let mut writer = prepared(&m.at("f"), WRITER, ":");
+
+    let master = Paused::new(m.cluster.pid("m1"));
+    writer.stdin.take().unwrap().write_all(b"\n").unwrap();
+    waits(&writer);
+    assert!(ends(&mut writer, "KILL"));
+    // When these later calls have timed out, so has the write.
+    ["a", "b"].into_iter().for_each(|name| _ = fs::create_dir(m.at(name)).unwrap_err());
+    drop(master);
+
+    // `File::sync_all` would repeat the call after `EINTR`.
+    assert_eq!(rustix::fs::fsync(open(&m.at("f"))), Err(rustix::io::Errno::IO));
+}

@@ -3,7 +3,7 @@
 use super::workers::{Paused, blocked_in, is_eio, restart, small_cluster};
 use crate::faults::masters::leader_of;
 use crate::support::local_cluster::run;
-use crate::support::mounted_cluster::{MountedCluster, worker_of};
+use crate::support::mounted_cluster::{MountedCluster, end_mapping, worker_of};
 use crate::support::needs::{Need, require};
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
@@ -317,4 +317,24 @@ fn a_refused_write_does_not_stay_in_the_page_cache() {
     assert!(is_eio(file.write_at(&[b'N'; 8192], 4096)));
     drop(file);
     assert!(fs::read(m.at("f")).unwrap() == old);
+}
+
+#[test]
+fn a_restart_returns_a_lock_with_the_changes_of_a_mapping() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&[]);
+    let other = m.again("other", &[]);
+    let path = m.at("f");
+    fs::write(&path, "initial").unwrap();
+    // This process keeps no descriptor, since each command that it starts would flush the file.
+    assert!(Command::new("flock").arg(&path).arg("true").status().unwrap().success());
+    let mapping = m.map_file(&[path.as_os_str(), "0".as_ref()]);
+    restart(&m.point).unwrap();
+
+    let there = other.point.join("f");
+    let seen = Command::new("flock").arg(&there).arg("cat").arg(&there).output().unwrap().stdout;
+    end_mapping(mapping);
+    assert_eq!(seen, b"changed");
 }

@@ -3,7 +3,7 @@
 use super::{FileState, OpenFile};
 use crate::chunk::write::locks_lost_refusal;
 use crate::layout::has_chunk_changed;
-use crate::masters::lock_ticket::with_ticket;
+use crate::masters::call_ticket::with_ticket;
 use crate::support::backoff::FIRST_PAUSE;
 use crate::support::boot_time::boot_time;
 use crate::support::inline_start::begin;

@@ -3,6 +3,7 @@
 use super::{FileState, OpenFile};
 use crate::chunk::caps::uncapped;
 use crate::file::open::KnownErrors;
+use crate::masters::call_ticket::with_ticket;
 use crate::metadata::length_reports::{ReportReceipt, unix_nanos};
 use crate::{Changes, Error, Result, begin};
 use common::wire::ChunkConfig;
@@ -212,7 +213,10 @@ impl OpenFile {
         let reported = match (overwrote, has_time) {
             (true, true) => self.client.send_reports().await,
             // Other clients learn only from the change time that their cached data is out of date.
-            (true, false) => self.client.change(inode_path(self.file), Changes::default()).await.map(drop),
+            // The report covers the writes of all programs, so it does not end with this call.
+            (true, false) => with_ticket(None, self.client.change(inode_path(self.file), Changes::default()))
+                .await
+                .map(drop),
             (false, true) => {
                 // The data is durable, so a writer does not wait for masters that cannot be reached.
                 self.client.inner.reports.send_with_timeout().await;

@@ -5,7 +5,7 @@ use crate::Result;
 use crate::chunk::write::locks_lost_refusal;
 use crate::file::appender::Appender;
 use crate::layout::has_chunk_changed;
-use crate::masters::lock_ticket::check_ticket;
+use crate::masters::call_ticket::check_ticket;
 use crate::support::error::check_writable;
 use common::limits::WRITE_BYTES_MAX;
 use std::pin::pin;
@@ -91,6 +91,7 @@ impl OpenFile {
         if state.buffer.is_empty() {
             self.allocate_chunks(&mut state, offset..offset.saturating_add(data.len() as u64)).await?;
         }
+        check_ticket()?;
         self.begin_write(&mut state).await?;
         self.mark_written(&mut state);
 
@@ -151,6 +152,7 @@ impl OpenFile {
         let cancel = self.cancel_flag_of_call()?;
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
+        check_ticket()?;
 
         let written_before = state.written_at;
         let kept_mtime = state.keeps_mtime;

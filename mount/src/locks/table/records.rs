@@ -51,9 +51,10 @@ impl LockTable {
             self.mark_used();
         }
         for (record, [file, flock], _) in inherited.take(RecordKind::LockClaim) {
-            state
-                .files
-                .insert(lockable(file, flock), FileLocks { was_claimed: true, ..FileLocks::new(record) });
+            state.files.insert(
+                lockable(file, flock),
+                FileLocks { was_claimed: true, was_locked_for_writing: true, ..FileLocks::new(record) },
+            );
         }
 
         for (record, [file, flock, owner, pid], text) in inherited.take(RecordKind::Lock) {

@@ -1,0 +1,139 @@
+//! Binds a program's call to its life, and to the locks under which it arrived. A call can wait for longer than
+//! either lasts, and must not undo what others have done meanwhile.
+
+use super::Masters;
+use crate::{Error, Result};
+use common::wire::client_master::{Condition, MasterReply, Mutation};
+use common::{ClientId, Code, Refusal};
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+use tokio::sync::Notify;
+
+/// What a mount knows of the locks of one call.
+pub trait LockTicket: Send + Sync {
+    /// The holder of the locks.
+    ///
+    /// # Errors
+    /// The locks are lost.
+    fn holder(&self) -> Result<ClientId>;
+}
+
+/// Tells a call that its program was killed.
+#[derive(Default)]
+pub struct KillNotice {
+    is_given: AtomicBool,
+    given: Notify,
+}
+
+impl KillNotice {
+    /// Says that the program waits no more.
+    pub fn give(&self) {
+        self.is_given.store(true, Ordering::Release);
+        self.given.notify_waiters();
+    }
+
+    /// Whether the program was killed.
+    pub fn is_given(&self) -> bool {
+        self.is_given.load(Ordering::Acquire)
+    }
+
+    /// Returns when the program is killed.
+    pub async fn given(&self) {
+        let given = self.given.notified();
+        if !self.is_given() {
+            given.await;
+        }
+    }
+}
+
+/// What stops the changes of a call.
+#[derive(Clone, Default)]
+pub struct CallTicket {
+    /// `None` if the call relies on no lock.
+    pub locks: Option<Arc<dyn LockTicket>>,
+    /// `None` if the call goes on without its program.
+    pub kill: Option<Arc<KillNotice>>,
+}
+
+tokio::task_local! {
+    static TICKET: CallTicket;
+}
+
+impl CallTicket {
+    /// Runs all steps of `call` under this ticket. Tasks that it spawns have none.
+    pub fn scope<F: Future>(self, call: F) -> impl Future<Output = F::Output> {
+        TICKET.scope(self, call)
+    }
+
+    fn current() -> CallTicket {
+        TICKET.try_with(Clone::clone).unwrap_or_default()
+    }
+}
+
+/// Runs a call that only the loss of these locks stops. With `None`, that is work which belongs to no program.
+pub fn with_ticket<F: Future>(
+    locks: Option<Arc<dyn LockTicket>>,
+    call: F,
+) -> impl Future<Output = F::Output> {
+    CallTicket { locks, kill: None }.scope(call)
+}
+
+/// Fails if the current call must begin no further change. A change that follows without a wait is past the
+/// point of no return.
+pub fn check_ticket() -> Result<()> {
+    let CallTicket { locks, kill } = CallTicket::current();
+    if kill.is_some_and(|kill| kill.is_given()) {
+        return Err(killed());
+    }
+    locks.map_or(Ok(()), |locks| locks.holder().map(drop))
+}
+
+pub(super) fn killed() -> Error {
+    Refusal::new(Code::ClientEnded, "the program was killed").into()
+}
+
+fn adds_name(change: &Mutation) -> bool {
+    use Mutation::*;
+    matches!(change, Mkdir { .. } | Create { .. } | Symlink { .. } | Link { .. } | MakeSpecial { .. })
+}
+
+/// What is sent, under the same request id, in place of a killed program's change that may have arrived. The
+/// masters answer each id once, so they either repeat the outcome, or refuse both. A new name harms nobody,
+/// and is just sent again.
+pub(super) fn withdrawal_of(change: &Mutation) -> Mutation {
+    if !change.can_undo_later_changes() {
+        return change.clone();
+    }
+    let nobody = ClientId(rand::random());
+    change.unconditional().clone().only_if(Condition::Holder(nobody))
+}
+
+impl Masters {
+    /// Sends a change on the condition that the current call still has its program and its locks.
+    pub(super) fn mutate_under_ticket(
+        &self,
+        change: Mutation,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<MasterReply>> {
+        let CallTicket { locks, kill } = CallTicket::current();
+        let can_undo = change.can_undo_later_changes();
+        let kill = kill.filter(|_| can_undo || adds_name(&change));
+        let Some(locks) = locks.filter(|_| can_undo) else {
+            return self.mutate_unless(kill, change, deadline);
+        };
+        Box::pin(async move {
+            let bound = change.clone().only_if(Condition::Holder(locks.holder()?));
+            match self.mutate_unless(kill.clone(), bound, deadline).await {
+                // Old masters cannot check the holder. But they answer, so the wait is over, and the mount's own
+                // check is recent.
+                Err(error) if error.is_unsupported() => {
+                    locks.holder()?;
+                    self.mutate_unless(kill, change, deadline).await
+                }
+                done => done,
+            }
+        })
+    }
+}

@@ -1,0 +1,121 @@
+//! `Calls` runs the call of a program, which may be killed at any moment. Each change has a point of no
+//! return. Before it, a kill leaves no effect. After it, the change belongs to the mount, and later calls on its
+//! inodes wait.
+
+use crate::handles::unfinished::{Subject, UnfinishedChanges};
+use crate::kernel::{CallingProcess, Outcome};
+use crate::locks::ticket::Ticket;
+use crate::operations::Mount;
+use crate::view::KernelView;
+use client::{CallTicket, KillNotice, check_ticket};
+use common::FileId;
+use futures::future::{BoxFuture, FutureExt, join_all};
+use std::sync::Arc;
+
+/// What a call does to its inodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Effect {
+    Nothing,
+    /// The point of no return comes when the change is sent or queued.
+    Change,
+    /// The page cache has the data already, so the call is past that point.
+    BegunChange,
+}
+
+#[derive(Clone)]
+pub struct Call {
+    pub caller: CallingProcess,
+    pub effect: Effect,
+    pub locks: Ticket,
+    /// Whether the call relies on all locks of its process, and not only on those of its file.
+    pub is_under_all_locks: bool,
+    /// The inode that loses a name. The call does not wait for its changes.
+    pub unlinked: Option<FileId>,
+    /// A directory stands for all its names.
+    inodes: [Option<FileId>; 2],
+}
+
+impl Call {
+    pub fn new(caller: CallingProcess, effect: Effect) -> Call {
+        Call { caller, effect, locks: None, is_under_all_locks: false, unlinked: None, inodes: [None; 2] }
+    }
+
+    /// Names one of the call's inodes, of which there are at most two.
+    pub fn add_inode(&mut self, id: FileId) {
+        self.inodes = [Some(id), self.inodes[0]];
+    }
+
+    fn inodes(&self) -> impl Iterator<Item = FileId> + use<> {
+        self.inodes.into_iter().flatten()
+    }
+}
+
+pub struct Calls<'a> {
+    view: &'a Arc<KernelView>,
+    unfinished: &'a Arc<UnfinishedChanges>,
+}
+
+impl Mount {
+    pub fn calls(&self) -> Calls<'_> {
+        Calls { view: &self.view, unfinished: self.handles.unfinished() }
+    }
+}
+
+impl Calls<'_> {
+    /// Whether a killed program's change of this inode is under way. Calls on it must then go through
+    /// `run`, even if the mount could answer them at once.
+    pub fn must_wait(&self, id: FileId) -> bool {
+        self.unfinished.concern(id)
+    }
+
+    /// Runs an operation after the unfinished changes of its inodes. If the program is killed, this returns
+    /// `EINTR` at once, and `cleanup` gets the result.
+    pub fn run<T: Send + 'static, F, C>(
+        &self,
+        call: Call,
+        operation: F,
+        cleanup: C,
+    ) -> impl Future<Output = Outcome<T>> + Send + use<T, F, C>
+    where
+        F: Future<Output = Outcome<T>> + Send + 'static,
+        C: FnOnce(T) + Send + 'static,
+    {
+        let operation = match self.unfinished.end_of(call.inodes().map(Subject::Inode)) {
+            None => operation.left_future(),
+            Some(earlier) => Box::pin(async move {
+                earlier.await;
+                check_ticket()?;
+                operation.await
+            })
+            .right_future(),
+        };
+
+        let kill = Arc::<KillNotice>::default();
+        let stopped_by = (call.effect == Effect::Change).then(|| kill.clone());
+        let operation = CallTicket { locks: call.locks.clone(), kill: stopped_by }.scope(operation);
+        let view = self.view.clone();
+        let unfinished = self.unfinished.clone();
+        call.caller.run_until_killed(kill, operation, move |rest| {
+            Calls { view: &view, unfinished: &unfinished }
+                .adopt(&call, Box::pin(rest.map(|done| _ = done.map(cleanup))))
+        })
+    }
+
+    /// Finishes the call of a killed program.
+    fn adopt(&self, call: &Call, rest: BoxFuture<'static, ()>) {
+        if call.effect == Effect::Nothing {
+            return drop(client::task::spawn(rest));
+        }
+        let locks = call.is_under_all_locks.then_some(Subject::Locks);
+        let changed = call.inodes().chain(call.unlinked).map(Subject::Inode);
+        let unfinished = self.unfinished.begin(changed.chain(locks));
+        let inodes = call.inodes();
+        let view = self.view.clone();
+        client::task::spawn(async move {
+            rest.await;
+            // The kernel has not learned the outcome.
+            join_all(inodes.map(|id| view.invalidate_after_kill(id))).await;
+            drop(unfinished);
+        });
+    }
+}
