@@ -7,6 +7,10 @@ These parts run side by side on one new cluster:
   rights   modes, owners, access control lists and names change. Users read only the bytes that they may
   links    files have names in directories with different policies. Each keeps its replicas and its trash
 
+This one has a cluster of its own:
+
+  kills    programs are killed and signalled in their calls while servers pause. Later ones fare as on a local disk
+
 Each part has rounds, each with the next seed, new mounts and a new directory. A seed fixes the random choices, but
 not the timing, so a violation may need several tries. CAIRN names the binary. This needs root and `nft`.
 """
@@ -18,6 +22,7 @@ import random
 import sys
 import time
 from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[3]))
@@ -26,12 +31,18 @@ from harness import PATIENCE, Cluster, run_isolated
 from harness.cluster import SIZES
 from harness.network import FarMachine
 
+from kills import Kills
 from links import Links
 from outages import Outage
 from rights import Rights
 from rounds import Round, World
 
-PARTS: dict[str, type[Outage | Rights | Links]] = {"outages": Outage, "rights": Rights, "links": Links}
+PARTS: dict[str, type[Outage | Rights | Links | Kills]] = {
+    "outages": Outage,
+    "rights": Rights,
+    "links": Links,
+    "kills": Kills,
+}
 
 
 def run_part(world: World, part: str, args: argparse.Namespace) -> None:
@@ -62,16 +73,22 @@ def run_part(world: World, part: str, args: argparse.Namespace) -> None:
 def run(home: Path, args: argparse.Namespace) -> None:
     cluster = Cluster(home, command_seconds_max=2 * PATIENCE)
     world = World(cluster, FarMachine(cluster), args.mode, args.steps)
-    cluster.start_servers("--bind", FarMachine.SERVERS_ADDRESS, "--masters", "1", *SIZES)
+    paused = Cluster(home, "c-paused", command_seconds_max=2 * PATIENCE)
+    worlds = {part: replace(world, cluster=paused) if part == "kills" else world for part in args.parts}
+    clusters = {used.cluster for used in worlds.values()}
+    for used in clusters:
+        address = FarMachine.SERVERS_ADDRESS if used is cluster else "127.0.0.1"
+        used.start_servers("--bind", address, "--masters", "1", *SIZES)
 
     fork = multiprocessing.get_context("fork")
-    parts = [fork.Process(target=run_part, args=(world, part, args)) for part in args.parts]
+    parts = [fork.Process(target=run_part, args=(worlds[part], part, args)) for part in args.parts]
     for part in parts:
         part.start()
     for part in parts:
         part.join()
 
-    cluster.stop()
+    for used in clusters:
+        used.stop()
     if cluster.panics() or any(part.exitcode for part in parts):
         sys.exit(1)
     print("all is well")
@@ -86,7 +103,7 @@ def main() -> None:
         modes.add_argument(f"--{mode}", dest="mode", action="store_const", const=mode, help="for all mounts")
     parser.set_defaults(mode="default")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 30), help="that of the first round")
-    parser.add_argument("--steps", type=int, default=150, help="in a round of rights or links")
+    parser.add_argument("--steps", type=int, default=150, help="in a round of rights, links or kills")
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS), help="run only these")
     parser.add_argument("--keep-going", action="store_true", help="after a violation, begin the next round")
     args = parser.parse_args()
