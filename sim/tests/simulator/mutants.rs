@@ -112,7 +112,6 @@ fn is_about_delays(mutant: Mutant) -> bool {
             | Mutant::RemovedRequested
             | Mutant::OwnRemoved
             | Mutant::LeaseByReceipt
-            | Mutant::RemovedNameAlone
             | Mutant::SilenceIsRefusal
             | Mutant::ChangeRepeated
     )
@@ -171,7 +170,8 @@ fn is_about_places(mutant: Mutant) -> bool {
 /// runs hardly ever reach; scenarios in `chunkserver/core/tests` show them. The third is tried on real
 /// mounts, in `cli/tests/servers`. The simulation of one store finds the next two (`store/compaction.rs`),
 /// `page_files.rs` those of pages, `ops/suites/upgrade` the new format, the tests of lifecycle rules in
-/// `master/core` the wrong clock, those of the disk's queue its two faults, and the model check the last.
+/// `master/core` the wrong clock, those of the disk's queue its two faults, those of write-behind in
+/// `client/core` the name without bytes, and the model check the last.
 fn is_found_elsewhere(mutant: Mutant) -> bool {
     matches!(
         mutant,
@@ -192,6 +192,7 @@ fn is_found_elsewhere(mutant: Mutant) -> bool {
             | Mutant::AdmitsAllWrites
             | Mutant::FlushOvertakesWrite
             | Mutant::FreeUnderQueuedRead
+            | Mutant::RemovedNameAlone
             | Mutant::ReplacedStillServes
     )
 }

@@ -523,6 +523,21 @@ fn a_removed_file_does_not_wait_for_its_removal_when_its_bytes_are_there() {
 }
 
 #[test]
+#[cfg(debug_assertions)]
+fn a_name_without_its_bytes_is_not_sent_apart_from_its_removal() {
+    for fault in [Some(common::Mutant::RemovedNameAlone), None] {
+        common::mutant::switch::set(fault);
+        let mut mount = mount();
+        for (name, id) in [("removed", 500), ("stuck", 501)] {
+            let new = file(&mut mount, name, id, at(0));
+            assert!(mount.closes_later(new));
+        }
+        done(mount.unlink(place(ROOT, "removed"), false, at(0), 30));
+        assert_eq!(mount.next_batch(true, at(1)).is_none(), fault.is_none(), "{fault:?}");
+    }
+}
+
+#[test]
 fn refused_bytes_of_a_file_that_is_removed_much_later_hold_up_nothing() {
     let mut mount = mount();
     mount.add_numbers(FileId(1000), 1000);
