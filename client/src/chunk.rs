@@ -25,6 +25,7 @@ mod windows;
 pub(crate) mod write;
 pub(crate) mod writer_ids;
 
+use crate::masters::call_ticket::Suspension;
 use crate::masters::store_table::StoreTableCopy;
 use crate::masters::{Masters, unpack};
 use crate::{Config, Result};
@@ -111,6 +112,8 @@ pub struct RepeatedRequests {
     pub hedged_reads: u64,
 }
 
+type BeforeSending = dyn Fn() -> Option<Suspension> + Send + Sync;
+
 /// Sends requests to stores. Holds the connections and the latency estimates.
 pub(crate) struct ChunkIo {
     config: Arc<Config>,
@@ -131,7 +134,7 @@ pub(crate) struct ChunkIo {
     windows: StoreWindows,
     local_stores: Arc<LocalStores>,
     /// The callback of `Client::look_before_sending`.
-    before_sending: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    before_sending: OnceLock<Box<BeforeSending>>,
 }
 
 impl ChunkIo {
@@ -182,7 +185,7 @@ impl ChunkIo {
         &self.stream_memory
     }
 
-    pub fn set_before_sending(&self, callback: Box<dyn Fn() + Send + Sync>) {
+    pub fn set_before_sending(&self, callback: Box<BeforeSending>) {
         let _ = self.before_sending.set(callback);
     }
 
@@ -280,10 +283,12 @@ impl ChunkIo {
         comes
     }
 
-    pub fn run_before_sending(&self) {
-        if let Some(look) = self.before_sending.get() {
-            look();
+    /// Waits while it is unknown whether the client has its locks.
+    pub async fn wait_for_locks(&self) -> Result<()> {
+        while let Some(suspension) = self.before_sending.get().and_then(|look| look()) {
+            suspension.await?;
         }
+        Ok(())
     }
 }
 

@@ -86,7 +86,7 @@ pub use file::open::{Gathered, KnownErrors, PersistentWrites, StateVersion, Unsa
 #[doc(hidden)]
 pub use file::settled::SettledFile;
 #[doc(hidden)]
-pub use masters::call_ticket::{CallTicket, KillNotice, LockTicket, check_ticket, with_ticket};
+pub use masters::call_ticket::{CallTicket, KillNotice, LockTicket, Suspension, check_ticket, with_ticket};
 #[doc(hidden)]
 pub use masters::name_cache::InvalidateInKernel;
 #[doc(hidden)]

@@ -79,6 +79,14 @@ pub fn fence_covers(fence: ClientId, id: ClientId) -> bool {
     mount_prefix_of(fence) == mount_prefix_of(id) && id <= fence
 }
 
+/// The id under which a fenced holder gets its locks back. It follows from the former id, so the masters find a
+/// client that has missed their answer.
+pub fn next_holder(holder: ClientId) -> ClientId {
+    /// Any large odd number keeps the new prefix apart from those of other mounts.
+    const PREFIX_STEP: u128 = 0x9e37_79b9_7f4a_7c15;
+    ClientId(holder.0.wrapping_add(PREFIX_STEP << 64))
+}
+
 /// A fence in the masters' list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Fence {

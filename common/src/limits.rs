@@ -245,6 +245,8 @@ pub const HOLDERS_MAX: usize = 65_536;
 pub const HOLDER_CLAIMS_MAX: u32 = 65_536;
 /// Maximum number of ranges that are delegated to one client in one file.
 pub const CLAIM_RANGES_MAX: usize = 1024;
+/// The masters remember this many ranges of silent clients, which can have them back. Most claims are one range.
+pub const LAPSED_RANGES_MAX: usize = 131_072;
 /// Masters and stores keep this many fences of lock holders, and as many fences of workers. The oldest is
 /// evicted first.
 pub const FENCES_MAX: usize = 8192;

@@ -294,6 +294,8 @@ mutants! {
     FencedWriteUnawaited,
     /// The masters carry out a change whose client has lost the locks under which it was requested (I13).
     HolderIgnored,
+    /// A silent client gets a lock back that another client has taken meanwhile (I13).
+    TakenLockReturned,
     /// A Raft snapshot takes a page that has changed for the one that is saved.
     ChangedPageLooksSaved,
     /// A Raft snapshot refers to a page in an earlier file that it does not keep.

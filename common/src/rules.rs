@@ -226,4 +226,6 @@ features! {
 
     /// Clients, S3 keys and background work can have caps.
     Caps = 16,
+    /// The masters remember the claims of silent clients, and accept `Mutation::ReclaimLocks`.
+    LapsedClaims = 16,
 }

@@ -600,17 +600,24 @@ impl Leader {
         let _ = self.propose(Command::Suspect { store, suspected }, None).await;
     }
 
-    /// Records the time of the last contact with a client that holds lock delegations.
-    pub fn on_holder_contact(&self, holder: ClientId, at: Instant) {
+    /// Records the time of the last contact with a client that holds lock delegations. Returns whether that has
+    /// renewed its lease.
+    pub fn on_holder_contact(&self, holder: ClientId, at: Instant) -> bool {
         self.begin_term_if_new();
         let at = self.time_of(at);
-        self.leadership.lock().on_holder_contact(holder, at);
+        let is_in_time = self.leadership.lock().on_holder_contact(holder, at);
+        // The leader forgets that it has given a client up as soon as the state has.
+        is_in_time && self.state().sharing().locks().require_holder(holder).is_ok()
     }
 
     /// The clients with lock delegations that lose them, and the next step for each. `own_delay` is the time for
     /// which renewals may have waited here.
     pub fn holders_to_end(&self, own_delay: Duration) -> Vec<(ClientId, EvictionStep)> {
+        if !self.leads_majority() {
+            return vec![];
+        }
         self.decide(|leadership, state, now| {
+            leadership.excuse_own_absence(now, state);
             self.locks.retain_recalls(|holder| state.sharing().locks().is_holder(holder));
             leadership.holders_to_evict(Time(now.0.saturating_sub(own_delay.as_nanos() as u64)), state)
         })

@@ -396,6 +396,7 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, reply)) = self.admit(req, Op::Read, reply) else { return };
         let id = self.view.file_id(ino);
+        let must_wait = self.mount.calls().must_wait(id);
         if let Err(e) = self.check_handle(ino, fh) {
             return reply.error(e);
         }
@@ -405,9 +406,9 @@ impl Filesystem for Dispatcher {
             self.view.inodes().with_view(id, |view| view.begin_fill(boot_time(), range, req.pid()));
         }
         let wanted = ReadRequest { id, offset, size, caller: call.caller, user: call.user };
-        if self.mount.calls().must_wait(id) {
+        if must_wait {
             let call = call.on_open(id);
-            let earlier = call.run(async |_| Ok(()));
+            let earlier = call.run(async move |mount| mount.loss_checks().check_handle(id, fh));
             return self.reads.answer_after(earlier, wanted, PendingReply::new(reply, call.ticket));
         }
         self.reads.answer(wanted, PendingReply::new(reply, call.ticket));
@@ -569,7 +570,10 @@ impl Filesystem for Dispatcher {
             return drop(report);
         }
         let call = call.on_open(id);
-        let synced = call.run(async move |mount| mount.fsync(id, fh).await);
+        let synced = call.run(async move |mount| {
+            mount.loss_checks().check_handle(id, fh)?;
+            mount.fsync(id, fh).await
+        });
         call.spawn(async move |mount| {
             let Err(errno) = synced.await else { return reply.ok() };
             let report = mount.loss_checks().report_fsync_failure(id, fh, errno);

@@ -4,7 +4,9 @@
 //! `kernel` and `journal`.
 
 mod fencing;
+mod lease;
 mod processes;
+mod renewal;
 pub(crate) mod table;
 pub(crate) mod ticket;
 
@@ -16,17 +18,12 @@ use client::{Client, Error, OpenFile, boot_time};
 use common::{ClientId, Code, FileId, LockRange, LockRanges, Lockable};
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use table::{LockAttempt, LockRequest, LockTable, both_lock_kinds};
 use tokio::sync::Semaphore;
 
-/// Initial and maximum backoff after a refused lease renewal.
-const RENEW_BACKOFF_MIN: Duration = Duration::from_millis(250);
-const RENEW_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Maximum of simultaneous requests that wait for locks of other mounts.
 const REMOTE_WAITS_MAX: usize = 64;
-/// A claim that no program has used for this long is returned.
-const IDLE_CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Callback that revalidates the file after each new claim, since other machines may have changed it.
 type Revalidate<'a> = &'a (dyn Fn() -> BoxFuture<'a, Outcome<()>> + Sync);
@@ -41,7 +38,7 @@ pub struct Locks {
     table: LockTable,
     write_back: WriteBack,
     wait_permits: Semaphore,
-    /// Held while a lease is requested.
+    /// Held while a lease is requested or reclaimed.
     lease_request_lock: tokio::sync::Mutex<()>,
 }
 
@@ -67,7 +64,7 @@ impl Locks {
             lease_request_lock,
         });
         let weak = Arc::downgrade(&locks);
-        client.look_before_sending(move || weak.upgrade().iter().for_each(|locks| locks.table.check_lease()));
+        client.look_before_sending(move || weak.upgrade()?.suspension());
         locks
     }
 
@@ -114,6 +111,7 @@ impl Locks {
 
         loop {
             interruptible(self.handles.unfinished().wait_for([Subject::Inode(request.target.file)])).await?;
+            self.wait_for_lease().await?;
             let changed = table.changed();
             tokio::pin!(changed);
             changed.as_mut().enable();
@@ -133,6 +131,11 @@ impl Locks {
                 }
             }
         }
+    }
+
+    async fn wait_for_lease(self: &Arc<Self>) -> Outcome<()> {
+        let Some(suspension) = self.suspension() else { return Ok(()) };
+        Ok(interruptible(suspension).await??)
     }
 
     /// A killed program gets no lock, since a later process can have its owner.
@@ -155,7 +158,7 @@ impl Locks {
         let holder = self.ensure_holder().await?;
         match self.client.claim(holder, target, request.range, waits).await {
             Ok((ranges, is_wide)) => {
-                revalidate().await.inspect_err(|_| self.table.set_unconfirmed(holder, target))?;
+                revalidate().await.inspect_err(|_| self.table.set_unconfirmed(target))?;
                 self.table.set_claimed(holder, target, ranges, is_wide);
                 // `changing` is still held, so no other task can return the claim before the lock is taken.
                 let step = self.try_lock(request)?;
@@ -171,7 +174,7 @@ impl Locks {
                 return if self.return_idle_claims().await? { Ok(false) } else { Err(e.into()) };
             }
             Err(e) if e.code().is_none() => {
-                self.table.set_unconfirmed(holder, target);
+                self.table.set_unconfirmed(target);
                 return Err(e.into());
             }
             Err(e) => self.on_claim_refused(holder, e, waits)?,
@@ -203,7 +206,7 @@ impl Locks {
             Some(Code::Recalled) => Ok(()),
             Some(Code::Locked) if waits => Ok(()),
             Some(Code::ClientEnded) => {
-                self.table.lose_lease(holder);
+                self.table.on_holder_refused(holder);
                 Ok(())
             }
             _ => Err(error.into()),
@@ -224,39 +227,6 @@ impl Locks {
         self.table.begin_lease(holder, requested_at);
         client::task::spawn(self.clone().keep_lease(holder));
         Ok(holder)
-    }
-
-    /// Keeps renewing the lease, and gives recalled and unused claims back to the masters.
-    async fn keep_lease(self: Arc<Self>, holder: ClientId) {
-        let mut pause = RENEW_BACKOFF_MIN;
-        while let Some(left) = self.table.lease_time_left(holder) {
-            let requested_at = boot_time();
-            let until = Instant::now() + left;
-            let renewed = tokio::time::timeout_at(until.into(), self.client.recalls(holder, until)).await;
-
-            match renewed {
-                Ok(Ok(recalls)) => {
-                    pause = RENEW_BACKOFF_MIN;
-                    self.table.renew_lease(holder, requested_at);
-                    for target in recalls {
-                        self.clone().return_claim(target, true);
-                    }
-                    for target in self.table.idle_claims(IDLE_CLAIM_TIMEOUT) {
-                        self.clone().return_claim(target, false);
-                    }
-                }
-                Ok(Err(e)) if e.code() == Some(Code::ClientEnded) => self.table.lose_lease(holder),
-                // If renewals keep failing, the lease expires, which ends this loop.
-                Ok(Err(error)) => {
-                    if pause == RENEW_BACKOFF_MIN {
-                        tracing::warn!(%error, "locks cannot be renewed: trying again");
-                    }
-                    tokio::time::sleep(pause.min(left)).await;
-                    pause = (pause * 2).min(RENEW_BACKOFF_MAX);
-                }
-                Err(_) => {}
-            }
-        }
     }
 
     fn return_claim(self: Arc<Self>, target: Lockable, recalled: bool) {
@@ -311,19 +281,26 @@ impl Locks {
 
     /// Stops the writes to a claimed file for which nobody waits any more, since they could outlast the claim.
     pub fn give_up_writes(&self, file: &OpenFile) {
-        if self.table.lease_relied_on(Some(file.file()), None).is_some() {
+        if self.table.has_claim(file.file()) {
             file.abandon();
             self.client.doubt_writes_in_flight();
         }
     }
 
     async fn unclaim(&self, holder: ClientId, target: Lockable, keep: LockRanges, recalled: bool) {
-        if let Err(e) = self.client.unclaim(holder, target, keep, recalled).await {
-            if e.code() != Some(Code::ClientEnded) {
-                tracing::warn!(error = %e, "cannot return file locks to the masters; giving up all of them");
-            }
+        if self.table.is_suspended() {
+            return self.table.set_unconfirmed(target);
+        }
+        let Err(e) = self.client.unclaim(holder, target, keep, recalled).await else { return };
+        if e.code() == Some(Code::ClientEnded) {
+            self.table.on_holder_refused(holder);
+        } else {
+            // The request could still arrive, after the mount has claimed the ranges again.
+            tracing::warn!(error = %e, "cannot return file locks to the masters; giving up all of them");
             self.table.lose_lease(holder);
         }
+        // If the mount gets the claim back, it returns it again.
+        self.table.set_unconfirmed(target);
     }
 
     pub async fn unlock(&self, target: Lockable, owner: u64, first: u64, last: u64) -> Outcome<()> {
@@ -343,6 +320,7 @@ impl Locks {
     pub async fn find_conflict(self: &Arc<Self>, request: LockRequest) -> Outcome<Option<(LockRange, u32)>> {
         self.table.mark_used();
         loop {
+            self.wait_for_lease().await?;
             if let Some(conflict) = self.table.conflict(&request) {
                 return Ok(conflict);
             }

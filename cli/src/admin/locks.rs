@@ -50,7 +50,9 @@ fn is_held_by(item: &LockItem, mount: &str) -> bool {
 
 pub async fn evict(client: &Client, mount: &str, json: bool) -> anyhow::Result<()> {
     let mut holders = BTreeMap::<_, BTreeSet<_>>::new();
-    for item in client.locks().await?.into_iter().filter(|item| is_held_by(item, mount)) {
+    // Claims move between the two lists, so the first one is read twice.
+    let lists = [client.locks().await?, client.lapsed_locks().await?, client.locks().await?];
+    for item in lists.into_iter().flatten().filter(|item| is_held_by(item, mount)) {
         holders.entry((item.name, item.holder)).or_default().insert(item.of.file);
     }
     let wanted = printable(mount.as_bytes());

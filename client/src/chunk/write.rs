@@ -4,6 +4,7 @@ use super::{Attempt, ChunkIo, FailedAttempt};
 use crate::chunk::connections::ConnClass;
 use crate::chunk::open_writes::OpenWrite;
 use crate::chunk::push::Push;
+use crate::chunk::writer_ids::WriteSession;
 use crate::support::backoff::Backoff;
 use crate::support::boot_time::boot_time;
 use crate::{Error, Result};
@@ -25,6 +26,7 @@ pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_millis(WRITE_SILENT_MS
 
 /// The parts of a write that stay the same across retries.
 struct Write<'a> {
+    session: &'a WriteSession,
     request: OpenWrite<'a>,
     kind: WriteKind,
     /// Set when nothing more may be sent.
@@ -126,6 +128,7 @@ impl ChunkIo {
                 let separate = (kind == WriteKind::UnderNewId).then(|| session.separate_requests());
                 let open = separate.as_ref().unwrap_or(session.requests()).begin(config.handle).await;
                 let write = Write {
+                    session: &session,
                     request: open,
                     kind,
                     cancel,
@@ -150,8 +153,8 @@ impl ChunkIo {
                 if !is_refused || session.is_revocable() || cancel.load(Ordering::Acquire) {
                     return written;
                 }
-                // The write was fenced, and has had no effect. Switch to new ids and retry. The watcher
-                // cancels writes that were made under locks.
+                // The write was fenced, and has had no effect. Switch to new ids and retry. A write that was
+                // made under locks waits until these are back, or is cancelled.
                 self.writer.on_fenced(&session);
             }
         })
@@ -162,7 +165,7 @@ impl ChunkIo {
         write: &Write<'_>,
         config: &mut ChunkConfig,
     ) -> Result<u64> {
-        let Write { request: open, kind, cancel, offset, data, inline_checksums: inline } = write;
+        let Write { session, request: open, kind, cancel, offset, data, inline_checksums: inline } = write;
         let request = open.id();
         let began = Instant::now();
         let mut backoff = Backoff::until(self.masters.deadline());
@@ -217,7 +220,13 @@ impl ChunkIo {
                     None => None,
                 };
 
-                self.run_before_sending();
+                if let Err(error) = self.wait_for_locks().await {
+                    return Ok(unknown(error.to_string()));
+                }
+                if !attempts.have_begun() && !self.writer.is_current(session) {
+                    // Only the present ids belong to the locks, so the write begins anew under them.
+                    return Ok(Err(locks_lost_refusal().into()));
+                }
                 if cancel.load(Ordering::Acquire) {
                     let refusal = locks_lost_refusal();
                     return Ok(if may_be_done { unknown(refusal.to_string()) } else { Err(refusal.into()) });

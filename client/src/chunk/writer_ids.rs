@@ -69,6 +69,10 @@ impl WriterIdentity {
         self.current.lock().expect("never poisoned").clone()
     }
 
+    pub fn is_current(&self, session: &WriteSession) -> bool {
+        self.current.lock().expect("never poisoned").ids == session.ids
+    }
+
     /// Sets the watcher, unless there is one.
     pub fn watch(&self, watcher: WriterIdsWatcher) {
         self.watcher.get_or_init(|| watcher);

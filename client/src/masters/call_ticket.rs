@@ -5,11 +5,14 @@ use super::Masters;
 use crate::{Error, Result};
 use common::wire::client_master::{Condition, MasterReply, Mutation};
 use common::{ClientId, Code, Refusal};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 use tokio::sync::Notify;
+
+/// Ends when a mount has learned whether it still has its locks. It fails if the masters do not tell in time.
+pub type Suspension = BoxFuture<'static, Result<()>>;
 
 /// What a mount knows of the locks of one call.
 pub trait LockTicket: Send + Sync {
@@ -18,6 +21,14 @@ pub trait LockTicket: Send + Sync {
     /// # Errors
     /// The locks are lost.
     fn holder(&self) -> Result<ClientId>;
+
+    /// What the call has to wait for, if the lease of the locks has run out.
+    fn suspension(&self) -> Option<Suspension> {
+        None
+    }
+
+    /// Tells the mount that the masters have refused this holder.
+    fn on_refused(&self, _holder: ClientId) {}
 }
 
 /// Tells a call that its program was killed.
@@ -80,14 +91,35 @@ pub fn with_ticket<F: Future>(
     CallTicket { locks, kill: None }.scope(call)
 }
 
-/// Fails if the current call must begin no further change. A change that follows without a wait is past the
-/// point of no return.
-pub fn check_ticket() -> Result<()> {
+/// Fails if the current call must begin no further change, and waits while that is unknown. A change that
+/// follows without another wait is past the point of no return.
+pub async fn check_ticket() -> Result<()> {
     let CallTicket { locks, kill } = CallTicket::current();
-    if kill.is_some_and(|kill| kill.is_given()) {
-        return Err(killed());
+    match locks {
+        Some(locks) => confirmed_holder(&*locks, kill.as_deref()).await.map(drop),
+        None => check_alive(kill.as_deref()),
     }
-    locks.map_or(Ok(()), |locks| locks.holder().map(drop))
+}
+
+fn check_alive(kill: Option<&KillNotice>) -> Result<()> {
+    if kill.is_some_and(KillNotice::is_given) { Err(killed()) } else { Ok(()) }
+}
+
+async fn confirmed_holder(locks: &dyn LockTicket, kill: Option<&KillNotice>) -> Result<ClientId> {
+    loop {
+        check_alive(kill)?;
+        let suspension = locks.suspension();
+        // The holder comes second, so that it shows a loss which has just ended the suspension.
+        let holder = locks.holder()?;
+        let Some(suspension) = suspension else { return Ok(holder) };
+        Box::pin(async {
+            tokio::select! {
+                Some(()) = OptionFuture::from(kill.map(KillNotice::given)) => Ok(()),
+                ended = suspension => ended,
+            }
+        })
+        .await?;
+    }
 }
 
 pub(super) fn killed() -> Error {
@@ -124,15 +156,25 @@ impl Masters {
             return self.mutate_unless(kill, change, deadline);
         };
         Box::pin(async move {
-            let bound = change.clone().only_if(Condition::Holder(locks.holder()?));
-            match self.mutate_unless(kill.clone(), bound, deadline).await {
-                // Old masters cannot check the holder. But they answer, so the wait is over, and the mount's own
-                // check is recent.
-                Err(error) if error.is_unsupported() => {
-                    locks.holder()?;
-                    self.mutate_unless(kill, change, deadline).await
+            let mut refused = None;
+            loop {
+                let holder = confirmed_holder(&*locks, kill.as_deref()).await?;
+                let bound = change.clone().only_if(Condition::Holder(holder));
+                match self.mutate_unless(kill.clone(), bound, deadline).await {
+                    // Old masters cannot check the holder. But they answer, so the wait is over, and the mount's
+                    // own check is recent.
+                    Err(error) if error.is_unsupported() => {
+                        confirmed_holder(&*locks, kill.as_deref()).await?;
+                        return self.mutate_unless(kill, change, deadline).await;
+                    }
+                    // The change has had no effect, and the mount may get its locks back under another id.
+                    Err(error) if error.code() == Some(Code::ClientEnded) && refused != Some(holder) => {
+                        check_alive(kill.as_deref())?;
+                        locks.on_refused(holder);
+                        refused = Some(holder);
+                    }
+                    done => return done,
                 }
-                done => done,
             }
         })
     }

@@ -3,9 +3,10 @@
 use crate::chunk::writer_ids::random_writer_ids;
 use crate::masters::unpack;
 use crate::{Client, Error, Result};
+use common::fence::WriterIds;
 use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{LockItem, MasterReply, MasterRequest, Mutation};
-use common::{ClientId, Feature, LockRange, LockRanges, Lockable};
+use common::{ClientId, Code, Feature, LockRange, LockRanges, Lockable};
 use std::time::Instant;
 
 impl Client {
@@ -17,6 +18,25 @@ impl Client {
         self.inner.io.writer().switch_to(ids);
         let holder = ids.holder();
         self.mutate(Mutation::BeginLocks { holder, name }).await.map(|_| holder)
+    }
+
+    /// Gets the delegations back that no other client has taken since the lease ran out. Returns the holder's
+    /// present id, which later writes belong to, and its files. `None` if all are lost. After an error, ask again.
+    #[doc(hidden)]
+    pub async fn reclaim_locks(&self, former: ClientId) -> Result<Option<(ClientId, Vec<Lockable>)>> {
+        if let Err(error) = self.mutate(Mutation::ReclaimLocks { holder: former }).await {
+            let may_pass = matches!(error.code(), None | Some(Code::Busy | Code::TooManyLocks));
+            return if may_pass { Err(error) } else { Ok(None) };
+        }
+        let MasterReply::Claims { holder, files } =
+            self.ask(MasterRequest::Claims { holder: former }).await?
+        else {
+            return Err(Error::Unexpected("claims"));
+        };
+        if holder != former {
+            self.inner.io.writer().switch_to(WriterIds::of_holder(holder));
+        }
+        Ok(Some((holder, files)))
     }
 
     /// Requests the delegation of a range. Returns all ranges that are delegated in the file, and whether
@@ -74,7 +94,7 @@ impl Client {
     }
 
     /// Asks which delegations this client shall return, and renews its lock lease. Refused with `ClientEnded`
-    /// if the delegations are lost.
+    /// if the lease has ended.
     #[doc(hidden)]
     pub async fn recalls(&self, holder: ClientId, deadline: Instant) -> Result<Vec<Lockable>> {
         let reply = self.inner.masters.ask_until(&MasterRequest::Recalls { holder }, deadline).await?;
@@ -105,8 +125,22 @@ impl Client {
 
     /// All lock delegations.
     pub async fn locks(&self) -> Result<Vec<LockItem>> {
-        let after = |last: Option<&LockItem>| last.map(|item| (item.of, item.holder));
-        let request = |last: Option<&_>| MasterRequest::Locks { after: after(last), limit: LIST_PAGE_MAX };
+        self.all_locks(|after| MasterRequest::Locks { after, limit: LIST_PAGE_MAX }).await
+    }
+
+    /// The lock delegations that silent clients get back on their return, unless others take them first.
+    pub async fn lapsed_locks(&self) -> Result<Vec<LockItem>> {
+        match self.all_locks(|after| MasterRequest::LapsedLocks { after, limit: LIST_PAGE_MAX }).await {
+            Err(error) if error.code() == Some(Code::BadBody) => Ok(vec![]),
+            listed => listed,
+        }
+    }
+
+    async fn all_locks(
+        &self,
+        after: fn(Option<(Lockable, ClientId)>) -> MasterRequest,
+    ) -> Result<Vec<LockItem>> {
+        let request = |last: Option<&LockItem>| after(last.map(|item| (item.of, item.holder)));
         let page = |reply| match reply {
             MasterReply::Locks { items, more } => Ok((items, more)),
             _ => Err(Error::Unexpected("locks")),

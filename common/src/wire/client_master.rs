@@ -423,6 +423,16 @@ pub enum MasterRequest {
     },
     /// Earlier builds refuse it with `BadBody`.
     Caps(caps::CapRequest),
+    /// The present id and the claims of a client that has had this id as a holder of locks. Earlier builds
+    /// refuse it with `BadBody`.
+    Claims {
+        holder: ClientId,
+    },
+    /// Like `Locks`, for the claims that silent clients can have back. Earlier builds refuse it with `BadBody`.
+    LapsedLocks {
+        after: Option<(Lockable, ClientId)>,
+        limit: u32,
+    },
 }
 
 impl MasterRequest {
@@ -603,6 +613,10 @@ pub enum MasterReply {
     /// The recorded minutes, each with its age in minutes, the oldest first.
     Trends(Vec<(u32, super::figures::trends::MinuteTrend)>),
     Caps(caps::CapReply),
+    Claims {
+        holder: ClientId,
+        files: Vec<Lockable>,
+    },
 }
 
 impl MasterReply {

@@ -417,6 +417,11 @@ pub enum Mutation {
     SetLifecycleWithForm(SetLifecycle, Box<LifecycleForm>),
     /// Begins or ends the drain of a single store. Needs `Feature::StoreDrains`.
     DrainStore { store: StoreId, on: bool },
+    /// Gives a client that was silent its claims back, except in files that others have claimed since.
+    /// `MasterRequest::Claims` then tells which are left, and under which id. It is refused with `Busy` while
+    /// the client's earlier writes can still take effect, and with `ClientEnded` if nothing is left. Needs
+    /// `Feature::LapsedClaims`.
+    ReclaimLocks { holder: ClientId },
 }
 
 /// A change that can remove a name of another user's file.

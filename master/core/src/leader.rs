@@ -75,8 +75,9 @@ pub struct Leadership {
     pub caches: CacheLeases,
     /// The clock by which unfinished puts and open deleted files expire.
     pub expiry: ExpiryClock,
-    /// When each client with lock delegations last contacted this leader.
-    lock_holder_contacts: BTreeMap<ClientId, Time>,
+    /// When each client with lock delegations last contacted this leader. `None` if the leader has given it up.
+    lock_holder_contacts: BTreeMap<ClientId, Option<Time>>,
+    holders_checked_at: Time,
     failed_jobs: strip_requests::FailedJobs,
     copied_bytes: copy_progress::CopiedBytes,
     blocked_chunks: reports::BlockedChunks,
@@ -104,6 +105,7 @@ impl Leadership {
             caches,
             expiry: ExpiryClock::default(),
             lock_holder_contacts: BTreeMap::new(),
+            holders_checked_at: began,
             failed_jobs: strip_requests::FailedJobs::default(),
             copied_bytes: copy_progress::CopiedBytes::default(),
             blocked_chunks: reports::BlockedChunks::default(),

@@ -183,11 +183,19 @@ impl Metadata {
                 store(self.storage.stores_mut().record_position(self.step.rules, *id, *session, *position))
             }
             Command::EndLocks { holder } => {
-                self.sharing.locks_mut().remove_holder(*holder);
+                self.sharing.locks_mut().release(*holder, self.step.clock_ns);
                 Reply::Client(MasterReply::Done)
             }
             Command::Fence { holder } => {
-                self.sharing.locks_mut().fence(*holder);
+                if self.step.has(Feature::LapsedClaims) {
+                    self.sharing.locks_mut().fence_silent(*holder);
+                } else {
+                    self.sharing.locks_mut().fence(*holder);
+                }
+                Reply::Client(MasterReply::Done)
+            }
+            Command::ForgetLapsedClaims { of } => {
+                self.sharing.locks_mut().forget_lapsed(*of);
                 Reply::Client(MasterReply::Done)
             }
             Command::EndDelegations { holder } => {

@@ -79,6 +79,7 @@ fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Xattrs(_)
         | MasterReply::Orphans(_)
         | MasterReply::Claimed { .. }
+        | MasterReply::Claims { .. }
         | MasterReply::Recalls(_)
         | MasterReply::LockConflict(_)
         | MasterReply::Identity(_)

@@ -8,6 +8,7 @@ use crate::server::Master;
 use common::limits::LOCK_WAIT_MS;
 use common::wire::client_master::{MasterReply, Mutation};
 use common::{ClientId, Code, LockRange, Lockable};
+use master_core::Command;
 use master_core::leader::{RangeState, WantedRange};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -48,7 +49,9 @@ impl LockRequests {
     /// What a mutation that is about to be carried out changes about claims.
     pub(super) fn lock_change_of(&self, mutation: &Mutation) -> Option<LockChange> {
         match mutation {
-            Mutation::BeginLocks { holder, .. } => Some(LockChange::Begins(*holder)),
+            Mutation::BeginLocks { holder, .. } | Mutation::ReclaimLocks { holder } => {
+                Some(LockChange::Begins(*holder))
+            }
             Mutation::Claim { holder, of, range, .. } => Some(LockChange::Claims(*holder, *of, *range)),
             Mutation::Unclaim { of, .. } => Some(LockChange::Releases(*of)),
             Mutation::EndLocks { holder } => {
@@ -67,7 +70,10 @@ impl LockRequests {
         let locks = &self.leader.locks;
         match change.filter(|_| !matches!(reply, MasterReply::Refused { .. })) {
             None => {}
-            Some(LockChange::Begins(holder)) => self.leader.on_holder_contact(holder, Instant::now()),
+            Some(LockChange::Begins(holder)) => {
+                let holder = self.leader.state().sharing().locks().present_id(holder);
+                self.leader.on_holder_contact(holder, Instant::now());
+            }
             Some(LockChange::Claims(holder, of, range)) => locks.on_claimed(of, holder, range),
             Some(LockChange::Releases(of)) => locks.on_returned(of),
             Some(LockChange::Ends(holder, of)) => locks.on_holder_ended(holder, &of),
@@ -81,6 +87,7 @@ impl LockRequests {
             }
             Some(LockChange::Evicts(holder)) => {
                 let why = "a write of the evicted mount to a locked file still waits for a replica; see `cairn admin health`";
+                let holder = self.leader.state().sharing().locks().present_id(holder);
                 self.reader
                     .wait_for_stores(why, |_, state| !state.sharing().locks().is_holder(holder))
                     .await?;
@@ -93,9 +100,19 @@ impl LockRequests {
     /// delegation of it.
     async fn check_range(&self, of: Lockable, wanted: &WantedRange) -> RpcResult<RangeState> {
         self.leader.ensure_linearizable().await?;
-        let state = self.leader.state();
-        state.sharing().locks().require_holder(wanted.holder)?;
-        Ok(self.leader.locks.check_range(&state, of, wanted))
+        loop {
+            {
+                let state = self.leader.state();
+                let locks = state.sharing().locks();
+                locks.require_holder(wanted.holder)?;
+                let found = self.leader.locks.check_range(&state, of, wanted);
+                if found != RangeState::Free || !locks.has_lapsed_conflict(of, &wanted.range) {
+                    return Ok(found);
+                }
+            }
+            // A program may act on a test alone, and take the former holder for dead.
+            self.leader.propose(Command::ForgetLapsedClaims { of }, None).await?;
+        }
     }
 
     /// Waits until a client can probably claim a range, or certainly cannot.
@@ -122,7 +139,9 @@ impl LockRequests {
     pub(super) async fn recalls(&self, holder: ClientId) -> RpcResult {
         let received = Instant::now();
         self.reader.query(|state| state.sharing().locks().require_holder(holder)).await?;
-        self.leader.on_holder_contact(holder, received);
+        if !self.leader.on_holder_contact(holder, received) {
+            return deny(Code::ClientEnded, format!("holder {holder} of locks"));
+        }
         Ok(MasterReply::Recalls(self.leader.locks.recalls(holder, LONG_POLL_TIMEOUT).await))
     }
 }

@@ -6,7 +6,7 @@ use crate::fuse::settings::FuseSettings;
 use crate::fuse::{CACHED_REPLY_AFTER, nfs, non_root_uid};
 use crate::kernel::callers::CallerKind;
 use crate::kernel::{EntryName, Errno};
-use crate::operations::export;
+use crate::operations::{Mount, export};
 use crate::view::replies::EntryRequest;
 use common::FileId;
 use common::wire::client_master::SNAPSHOT_DIR;
@@ -54,16 +54,16 @@ pub fn getattr(
 ) {
     let id = call.mount.view().file_id(ino);
     let call = call.on_possibly_open(id);
-    if let Some(Err(e)) = fh.map(|fh| call.mount.loss_checks().check_handle(id, fh)) {
+    let must_wait = call.mount.calls().must_wait(id);
+    let check_handle = move |mount: &Mount| fh.map_or(Ok(()), |fh| mount.loss_checks().check_handle(id, fh));
+    if let Err(e) = check_handle(call.mount) {
         return reply.fail(e);
     }
 
     if call.is_from_nfs() {
         return nfs::getattr(call, id, reply);
     }
-    if !call.mount.calls().must_wait(id)
-        && let Some(stat) = call.mount.stats().cached_attr(id, req.pid())
-    {
+    if !must_wait && let Some(stat) = call.mount.stats().cached_attr(id, req.pid()) {
         return call.mount.view().reply_attr(reply, &stat);
     }
 
@@ -71,11 +71,13 @@ pub fn getattr(
     let caller = call.caller;
     let wants_length = async move { fh.is_some() || caller.calls_stat().await };
     let is_exported = settings.is_exported();
-    let found =
-        call.run(async move |mount| match mount.refresher().stat_for_kernel(id, wants_length).await {
+    let found = call.run(async move |mount| {
+        check_handle(&mount)?;
+        match mount.refresher().stat_for_kernel(id, wants_length).await {
             Ok(stat) if is_exported => export::with_current_pages(&mount, stat).await,
             found => found,
-        });
+        }
+    });
 
     let user = non_root_uid(req);
     call.spawn(async move |mount| {

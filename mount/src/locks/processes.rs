@@ -1,21 +1,22 @@
 //! The processes that rely on a lock: they hold one, or have lost one and may not know it. A lock can stand for
 //! other files, as that of a database stands for its journal.
 
+use super::lease::Tenure;
 use crate::handles::Handles;
 use crate::journal::{InheritedRecords, Journal, Record, RecordKind};
 use crate::kernel::CallingProcess;
 use client::boot_time;
 use common::{FileId, Time};
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-/// A process counts as a holder for as long as one of its tokens exists.
-pub(super) type HolderToken = Arc<()>;
+/// A process relies on a claim for as long as its token exists.
+pub(super) type HolderToken = Arc<Tenure>;
 
 #[derive(Default)]
 pub(super) struct LockingProcesses {
     /// With the time of the process's last lock.
-    holders: HashMap<u32, (HolderToken, Time)>,
+    holders: HashMap<u32, (Vec<Weak<Tenure>>, Time)>,
     lost: HashMap<u32, LostLocks>,
 }
 
@@ -37,11 +38,18 @@ impl LockingProcesses {
     }
 
     /// Records a new lock, which takes the place of those that the process has lost in this file.
-    pub fn on_locked(&mut self, pid: u32, file: FileId) -> HolderToken {
+    pub fn on_locked(&mut self, pid: u32, file: FileId, claim: &Tenure) -> HolderToken {
         self.forget_lost(Some(pid), |of, _| of == file);
-        let (token, locked_at) = self.holders.entry(pid).or_default();
+        let (tokens, locked_at) = self.holders.entry(pid).or_default();
         *locked_at = boot_time();
-        token.clone()
+        if tokens.len() == tokens.capacity() {
+            tokens.retain(|token| token.strong_count() > 0);
+            // The room for as many more keeps these passes rare.
+            tokens.reserve(tokens.len());
+        }
+        let token = Arc::new(claim.clone());
+        tokens.push(Arc::downgrade(&token));
+        token
     }
 
     pub fn on_lost(&mut self, journal: &Arc<Journal>, pid: u32, file: FileId, handle: u64) {
@@ -70,11 +78,13 @@ impl LockingProcesses {
     }
 
     pub fn forget_idle(&mut self) {
-        self.holders.retain(|_, (token, _)| Arc::strong_count(token) > 1);
+        self.holders.retain(|_, (tokens, _)| tokens.iter().any(|token| token.strong_count() > 0));
     }
 
-    pub fn holds_lock(&self, pid: u32) -> bool {
-        self.holders.get(&pid).is_some_and(|(token, _)| Arc::strong_count(token) > 1)
+    /// The claims in which a process holds locks.
+    pub fn claims_of(&self, pid: u32) -> impl Iterator<Item = Tenure> {
+        let tokens = self.holders.get(&pid).into_iter().flat_map(|(tokens, _)| tokens);
+        tokens.filter_map(Weak::upgrade).map(Arc::unwrap_or_clone)
     }
 
     /// Whether a process that waits for a reply has lost a lock.
@@ -101,7 +111,7 @@ mod tests {
     fn a_later_process_with_the_same_id_has_lost_nothing() {
         let me = std::process::id();
         let mut processes = LockingProcesses::default();
-        let _token = processes.on_locked(me, FileId(7));
+        let _token = processes.on_locked(me, FileId(7), &Tenure::default());
         processes.on_lost(&Journal::empty(), me, FileId(7), 1);
         assert!(processes.has_lost_lock(me));
 

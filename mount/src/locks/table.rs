@@ -2,14 +2,15 @@
 
 mod records;
 
+use super::lease::{Lease, LeaseStep, Tenure};
 use super::processes::{HolderToken, LockingProcesses};
 use crate::handles::{Handles, is_writer};
 use crate::journal::{Journal, Record};
 use crate::kernel::{CallingProcess, Errno, Outcome};
 use client::boot_time;
 use common::fence::WriterIds;
-use common::limits::{CLAIM_RANGES_MAX, DRIFT_PERCENT, LOCK_LEASE_MS};
-use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Span, Time};
+use common::limits::CLAIM_RANGES_MAX;
+use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Time};
 use fuser::FileHandle;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -19,8 +20,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-/// How long claims last after a renewal, by the clock of this machine.
-const LEASE_SPAN: Span = Span::from_ms(LOCK_LEASE_MS * (100 - DRIFT_PERCENT) / 100);
 /// Maximum of claims returned at a time.
 const RETURNED_CLAIMS_MAX: usize = 64;
 
@@ -42,7 +41,7 @@ pub(super) enum LockAttempt {
     Locked,
     /// These owners on this mount hold conflicting locks.
     Conflict(Vec<u64>),
-    /// This mount has not claimed the range.
+    /// This mount has not claimed the range, or its claims are suspended.
     Unclaimed,
 }
 
@@ -51,7 +50,7 @@ pub struct LockTable {
     journal: Arc<Journal>,
     handles: Arc<Handles>,
     state: Mutex<LockState>,
-    /// Notified when locks are released or lost.
+    /// Notified when locks are released or lost, and at the end of a suspension.
     changed: Notify,
     /// Whether any lock was ever requested. If not, checks can skip the mutex.
     was_used: AtomicBool,
@@ -64,12 +63,6 @@ struct LockState {
     /// The wait-for graph: for each blocked owner, the owners that block it.
     waits_for: HashMap<u64, Vec<u64>>,
     processes: LockingProcesses,
-}
-
-struct Lease {
-    holder: ClientId,
-    expires_at: Time,
-    record: Record,
 }
 
 struct FileLocks {
@@ -88,6 +81,7 @@ struct FileLocks {
     /// Must be held to change the claim.
     claim_mutex: Arc<tokio::sync::Mutex<()>>,
     used_at: Instant,
+    tenure: Tenure,
     /// Shows the next worker that this file may have a claim.
     _record: Record,
 }
@@ -139,6 +133,7 @@ impl FileLocks {
             is_unconfirmed: false,
             claim_mutex: Arc::default(),
             used_at: Instant::now(),
+            tenure: Tenure::default(),
             _record: record,
         }
     }
@@ -182,12 +177,32 @@ impl FileLocks {
 }
 
 impl LockState {
-    /// Drops the lease and all locks, fails the affected handles, and discards their unsent data.
+    fn is_suspended(&self) -> bool {
+        self.lease.as_ref().is_some_and(Lease::is_suspended)
+    }
+
+    fn lease_of(&mut self, holder: ClientId) -> Option<&mut Lease> {
+        self.lease.as_mut().filter(|lease| lease.holder() == holder)
+    }
+
+    /// The claims of a file under which its data may have been written.
+    fn claims_of(&self, file: FileId) -> impl Iterator<Item = &FileLocks> {
+        both_lock_kinds(file).into_iter().filter_map(|of| self.files.get(&of)).filter(|file| file.was_claimed)
+    }
+
     fn lose_lease(&mut self, journal: &Arc<Journal>, handles: &Handles) {
-        self.lease = None;
-        for (target, file) in self.files.drain().filter(|(_, file)| file.was_claimed) {
+        self.lease.take().inspect(|lease| lease.tenure().lose());
+        self.lose_claims_except(&HashSet::new(), journal, handles);
+        self.files.clear();
+    }
+
+    /// Drops claims with their locks, fails the affected handles, and discards their unsent data.
+    fn lose_claims_except(&mut self, kept: &HashSet<Lockable>, journal: &Arc<Journal>, handles: &Handles) {
+        for (target, file) in self.files.extract_if(|target, file| file.was_claimed && !kept.contains(target))
+        {
+            file.tenure.lose();
             if !file.owners.is_empty() {
-                tracing::error!(file = %target.file, "file locks are lost: the masters did not hear from this mount for too long, or it was evicted");
+                tracing::error!(file = %target.file, "file locks are lost: another machine has locked the file while the masters did not hear from this mount, or the mount was evicted");
                 // A program can write through another descriptor than the one with the lock.
                 let has_lock = |handle| file.owners.values().any(|held| held.ranges.contains_key(&handle));
                 handles
@@ -210,18 +225,20 @@ impl LockState {
     }
 
     fn try_lock(&mut self, journal: &Arc<Journal>, request: &LockRequest) -> LockAttempt {
+        let is_suspended = self.is_suspended();
         let file = self.file(journal, request.target);
         file.used_at = Instant::now();
         let others = file.conflicts(request);
         if !others.is_empty() {
             return LockAttempt::Conflict(others.into_iter().map(|(owner, ..)| owner).collect());
         }
-        if !file.may_grant(&request.range) {
+        if is_suspended || !file.may_grant(&request.range) {
             return LockAttempt::Unclaimed;
         }
 
         file.was_locked_for_writing |= request.range.exclusive;
-        let process = self.processes.on_locked(request.pid, request.target.file);
+        let claim = file.tenure.clone();
+        let process = self.processes.on_locked(request.pid, request.target.file, &claim);
         let held = self.file(journal, request.target).owners.entry(request.owner).or_default();
         held._process = process;
         held.lock(request);
@@ -256,14 +273,27 @@ impl LockTable {
         }
     }
 
-    /// Locks the state. If the lease has expired, first marks all file locks as lost.
+    /// Locks the state. If the lease has run out, first suspends the claims.
     fn state(&self) -> MutexGuard<'_, LockState> {
         let mut state = self.state.lock();
-        if state.lease.as_ref().is_some_and(|lease| boot_time() >= lease.expires_at) {
-            state.lose_lease(&self.journal, &self.handles);
-            self.changed.notify_waiters();
+        if state.lease.as_ref().is_some_and(|lease| lease.has_run_out(boot_time())) {
+            self.suspend(&mut state);
         }
         state
+    }
+
+    /// Without claims, nothing is worth a wait, and the lease just ends.
+    fn suspend(&self, state: &mut LockState) {
+        if !state.files.values().any(|file| file.was_claimed) {
+            state.lose_lease(&self.journal, &self.handles);
+            return self.changed.notify_waiters();
+        }
+        if !state.is_suspended() {
+            tracing::warn!(
+                "the lease of the file locks has ended: programs wait until the masters give them back"
+            );
+        }
+        state.lease.iter_mut().for_each(Lease::lapse);
     }
 
     /// Call this before the first lease or lock.
@@ -277,25 +307,44 @@ impl LockTable {
 
     /// The id of the current lease.
     pub(super) fn holder(&self) -> Option<ClientId> {
-        self.state().lease.as_ref().map(|lease| lease.holder)
+        self.state().lease.as_ref().map(Lease::holder)
     }
 
-    /// The lease on which a call relies, if `file` has a claim or the process of `thread` a lock. The inner `None`
-    /// means that this lease has ended.
-    pub(super) fn lease_relied_on(
+    /// The lease and the claims on which a call relies, if `file` has a claim or the process of `thread` a lock.
+    pub(super) fn tenures_relied_on(
         &self,
         file: Option<FileId>,
         thread: Option<CallingProcess>,
-    ) -> Option<Option<ClientId>> {
+    ) -> Option<Vec<Tenure>> {
         let state = self.was_used.load(Ordering::Relaxed).then(|| self.state())?;
         let pid = thread.filter(|_| !state.processes.is_empty()).and_then(CallingProcess::process_id);
         if pid.is_some_and(|pid| state.processes.has_lost_lock(pid)) {
-            return Some(None);
+            return Some(vec![Tenure::lost()]);
         }
-        let mut claims = file.into_iter().flat_map(both_lock_kinds).filter_map(|of| state.files.get(&of));
-        let relies =
-            claims.any(|file| file.was_claimed) || pid.is_some_and(|pid| state.processes.holds_lock(pid));
-        relies.then(|| state.lease.as_ref().map(|lease| lease.holder))
+        let of_file = file.into_iter().flat_map(|file| state.claims_of(file)).map(|file| file.tenure.clone());
+        let of_process = pid.into_iter().flat_map(|pid| state.processes.claims_of(pid));
+        let mut claims = of_file.chain(of_process).peekable();
+        claims.peek()?;
+        let lease = state.lease.as_ref().map_or_else(Tenure::lost, |lease| lease.tenure().clone());
+        Some(claims.chain([lease]).collect())
+    }
+
+    pub(super) fn has_claim(&self, file: FileId) -> bool {
+        self.state().claims_of(file).next().is_some()
+    }
+
+    pub(super) fn is_suspended(&self) -> bool {
+        self.was_used.load(Ordering::Relaxed) && self.state().is_suspended()
+    }
+
+    pub(super) async fn end_of_suspension(&self) {
+        loop {
+            let changed = self.changed();
+            if !self.is_suspended() {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Records that a thread has closed a descriptor of this handle; with `None`, that all of them are closed.
@@ -307,11 +356,19 @@ impl LockTable {
     }
 
     pub(super) fn begin_lease(&self, holder: ClientId, requested_at: Time) {
-        self.state().lease = Some(Lease::new(&self.journal, holder, requested_at + LEASE_SPAN));
+        self.state().lease = Some(Lease::begin(&self.journal, holder, requested_at));
     }
 
     pub(super) fn end_lease(&self) -> Option<ClientId> {
-        self.state().lease.take().map(|lease| lease.holder)
+        let mut state = self.state();
+        let holder = state.lease.as_ref()?.holder();
+        if state.is_suspended() {
+            // Writes that wait must not go on.
+            state.lose_lease(&self.journal, &self.handles);
+            self.changed.notify_waiters();
+        }
+        state.lease = None;
+        Some(holder)
     }
 
     /// Records that an owner waits for the owners `others`, or returns `EDEADLK`.
@@ -334,14 +391,7 @@ impl LockTable {
         let state = self.state();
         let file = state.files.get(&request.target)?;
         let conflict = file.conflicts(request).pop().map(|(_, range, pid)| (range, pid));
-        (conflict.is_some() || file.may_grant(&request.range)).then_some(conflict)
-    }
-
-    /// If the lease has expired, discards the data written under its locks.
-    pub fn check_lease(&self) {
-        if self.was_used.load(Ordering::Relaxed) {
-            drop(self.state());
-        }
+        (conflict.is_some() || !state.is_suspended() && file.may_grant(&request.range)).then_some(conflict)
     }
 
     pub fn has_locked(&self, target: Lockable, owner: u64) -> bool {
@@ -371,22 +421,24 @@ impl LockTable {
         self.state().file(&self.journal, target).claim_mutex.clone()
     }
 
-    /// Stores the ranges that the masters have delegated, unless the lease has changed.
+    /// Stores the ranges that the masters have delegated. If the holder has changed since, the claim is doubtful.
     pub(super) fn set_claimed(&self, holder: ClientId, target: Lockable, ranges: LockRanges, is_wide: bool) {
         let mut state = self.state();
-        if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
-            let file = state.file(&self.journal, target);
-            file.claimed = ranges;
-            file.has_wide_claim = is_wide;
-            file.was_claimed = true;
-            file.is_unconfirmed = false;
+        if state.lease_of(holder).is_none() {
+            drop(state);
+            return self.set_unconfirmed(target);
         }
+        let file = state.file(&self.journal, target);
+        file.claimed = ranges;
+        file.has_wide_claim = is_wide;
+        file.was_claimed = true;
+        file.is_unconfirmed = false;
     }
 
-    /// Records that the masters may have delegated any range of a file, unless the lease has changed.
-    pub(super) fn set_unconfirmed(&self, holder: ClientId, target: Lockable) {
+    /// Records that the masters may have delegated any range of a file.
+    pub(super) fn set_unconfirmed(&self, target: Lockable) {
         let mut state = self.state();
-        if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
+        if state.lease.is_some() {
             let file = state.file(&self.journal, target);
             file.claimed.add(LockRange::ALL);
             file.has_wide_claim = true;
@@ -398,7 +450,7 @@ impl LockTable {
     /// to give back.
     pub(super) fn shrink_claim(&self, target: Lockable, recalled: bool) -> Option<(ClientId, LockRanges)> {
         let mut state = self.state();
-        let holder = state.lease.as_ref()?.holder;
+        let holder = state.lease.as_ref()?.holder();
         let file = state.files.get_mut(&target)?;
         let needed = file.locked_ranges();
         if file.has_wide_claim && !recalled || needed == file.claimed {
@@ -473,32 +525,54 @@ impl LockTable {
     }
 
     pub(super) fn lose_lease(&self, holder: ClientId) {
-        let mut state = self.state.lock();
-        if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
+        let mut state = self.state();
+        if state.lease_of(holder).is_some() {
             state.lose_lease(&self.journal, &self.handles);
             self.changed.notify_waiters();
         }
     }
 
-    /// Called when the client switches to new writer ids. Ids that do not belong to the lease mean that a
-    /// store has fenced the lease, so the locks are lost.
-    pub(super) fn on_new_writer(&self, ids: WriterIds) {
-        if let Some(holder) = self.holder().filter(|holder| !ids.belong_to(*holder)) {
-            self.lose_lease(holder);
+    /// Suspends the claims, since the masters have fenced or forgotten their holder.
+    pub(super) fn on_holder_refused(&self, holder: ClientId) {
+        let mut state = self.state();
+        if state.lease_of(holder).is_some() {
+            self.suspend(&mut state);
         }
     }
 
-    pub(super) fn lease_time_left(&self, holder: ClientId) -> Option<Duration> {
-        let state = self.state();
-        let lease = state.lease.as_ref().filter(|lease| lease.holder == holder)?;
-        Some(Duration::from_nanos(lease.expires_at.since(boot_time()).0))
+    /// Called when the client switches to new writer ids. Ids that do not belong to the lease mean that a
+    /// store has refused the former ones.
+    pub(super) fn on_new_writer(&self, ids: WriterIds) {
+        let mut state = self.state();
+        if state.lease.as_mut().is_some_and(|lease| !lease.on_new_writer(ids)) {
+            self.suspend(&mut state);
+        }
+    }
+
+    /// The masters have said that the lease goes on under the id `next`, with the claims `kept`.
+    pub(super) fn on_reclaimed(&self, holder: ClientId, next: ClientId, kept: &HashSet<Lockable>) {
+        let mut state = self.state();
+        let Some(lease) = state.lease_of(holder) else { return };
+        if lease.reclaim(&self.journal, next) {
+            state.lose_claims_except(kept, &self.journal, &self.handles);
+        } else {
+            state.lose_lease(&self.journal, &self.handles);
+        }
+        self.changed.notify_waiters();
+    }
+
+    pub(super) fn next_lease_step(&self, holder: ClientId) -> Option<LeaseStep> {
+        self.state().lease_of(holder).map(|lease| lease.next_step(boot_time()))
     }
 
     pub(super) fn renew_lease(&self, holder: ClientId, requested_at: Time) {
         let mut state = self.state();
         state.processes.forget_idle();
-        if let Some(lease) = state.lease.as_mut().filter(|lease| lease.holder == holder) {
-            lease.extend(requested_at + LEASE_SPAN);
+        let was_suspended = state.is_suspended();
+        state.lease_of(holder).into_iter().for_each(|lease| lease.renew(requested_at));
+        if was_suspended && !state.is_suspended() {
+            tracing::warn!(files = state.files.len(), "the file locks are back");
+            self.changed.notify_waiters();
         }
     }
 
@@ -519,187 +593,4 @@ pub(super) fn both_lock_kinds(file: FileId) -> [Lockable; 2] {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::journal::RecordKind;
-    use client::{Client, Config, OpenFile};
-
-    const FILE: Lockable = Lockable { file: FileId(7), flock: false };
-
-    fn request(owner: u64, first: u64, last: u64, exclusive: bool) -> LockRequest {
-        LockRequest {
-            target: FILE,
-            range: LockRange { first, last, exclusive },
-            owner,
-            handle: owner * 10,
-            pid: owner as u32,
-            is_blocking: false,
-        }
-    }
-
-    /// The table of the next worker, and the ranges that it keeps claimed.
-    fn resumed(journal: &Journal) -> (LockTable, Vec<LockRanges>) {
-        let (journal, mut inherited) = journal.after_crash();
-        let handles = Handles::new(journal.clone());
-        let client = Client::new(Config::new(vec!["127.0.0.1:1".into()])).unwrap();
-        handles
-            .resume(&mut inherited, |file, chunk_bytes| OpenFile::resumed(&client, file, chunk_bytes, false));
-        let locks = LockTable::new(journal, handles);
-        let kept = locks.resume(&mut inherited).into_iter().map(|(_, kept)| kept).collect();
-        (locks, kept)
-    }
-
-    fn is_lost(locks: &LockTable, handle: u64) -> bool {
-        locks.check_lease();
-        locks.handles.check_not_lost(FILE.file, handle).is_err()
-    }
-
-    /// A table in which the whole file is claimed.
-    fn locks() -> LockTable {
-        let journal = Journal::empty();
-        for owner in 1..=3 {
-            std::mem::forget(journal.add(RecordKind::Handle, &[FILE.file.0, owner * 10, 0, 1, 0], &[]));
-        }
-        let (locks, _) = resumed(&journal);
-        locks.mark_used();
-        locks.begin_lease(ClientId(1), boot_time() + Span::from_ms(60_000));
-        let all = [LockRange::ALL].into_iter().collect();
-        locks.set_claimed(ClientId(1), FILE, all, true);
-        assert!(matches!(locks.try_lock(&request(1, 0, 9, true)).unwrap(), LockAttempt::Locked));
-        locks
-    }
-
-    #[test]
-    fn programs_of_one_machine_exclude_each_other() {
-        let locks = locks();
-        let is_locked =
-            |request: LockRequest| matches!(locks.try_lock(&request).unwrap(), LockAttempt::Locked);
-        assert!(!is_locked(request(2, 5, 15, false)));
-        assert!(is_locked(request(2, 10, 15, false)) && is_locked(request(3, 12, 20, false)));
-        assert!(is_locked(request(1, 0, 9, false)), "a weaker lock replaces its own");
-        assert!(is_locked(request(2, 5, 15, false)));
-        locks.unlock(FILE, 2, 0, u64::MAX).unwrap();
-        assert!(is_locked(request(1, 0, 11, true)));
-        assert!(!locks.has_excess_claim(FILE, false), "no other mount has requested the rest");
-
-        assert!(locks.idle_claims(Duration::ZERO).is_empty());
-
-        // A recall returns what is not locked.
-        let (_, kept) = locks.shrink_claim(FILE, true).expect("there is more than is needed");
-        let needed: Vec<LockRange> =
-            [request(1, 0, 11, true), request(3, 12, 20, false)].map(|w| w.range).into();
-        assert_eq!(kept.iter().copied().collect::<Vec<_>>(), needed);
-        assert!(matches!(locks.try_lock(&request(2, 30, 31, false)).unwrap(), LockAttempt::Unclaimed));
-        assert!(!locks.has_excess_claim(FILE, true));
-        locks.unlock_handle(FILE.file, 30);
-        assert!(locks.has_excess_claim(FILE, false), "after a recall, unlocked ranges are returned at once");
-    }
-
-    #[test]
-    fn a_handle_that_lost_its_lock_fails_until_it_is_closed() {
-        let locks = locks();
-        assert!(!is_lost(&locks, 10) && locks.has_lock_through(FILE.file, 10));
-        locks.state.lock().lease.as_mut().unwrap().expires_at = boot_time();
-        assert!(is_lost(&locks, 10) && !is_lost(&locks, 20), "the lease is over");
-        assert!(locks.try_lock(&request(1, 0, 9, true)).is_err());
-        assert!(matches!(locks.try_lock(&request(2, 0, 9, true)).unwrap(), LockAttempt::Unclaimed));
-        locks.set_claimed(ClientId(1), FILE, [LockRange::ALL].into_iter().collect(), true);
-        let late = locks.try_lock(&request(2, 0, 9, true)).unwrap();
-        assert!(matches!(late, LockAttempt::Unclaimed), "the answer belongs to the lease that is over");
-        assert!(is_lost(&resumed(&locks.journal).0, 10), "also for the next worker");
-    }
-
-    #[test]
-    fn a_late_release_leaves_the_locks_of_a_new_file_that_has_the_same_owner() {
-        let locks = locks();
-        let conflict = |locks: &LockTable, at| {
-            locks.conflict(&request(3, at, at, true)).flatten().map(|(range, _)| range)
-        };
-        let new = LockRequest { handle: 20, ..request(1, 5, 14, true) };
-        assert!(matches!(locks.try_lock(&new).unwrap(), LockAttempt::Locked));
-        assert_eq!(conflict(&locks, 7), Some(request(1, 0, 14, true).range));
-        for locks in [&resumed(&locks.journal).0, &locks] {
-            locks.unlock_handle(FILE.file, 10);
-            assert_eq!((conflict(locks, 4), conflict(locks, 7)), (None, Some(new.range)));
-        }
-    }
-
-    #[test]
-    fn the_next_worker_has_the_locks_until_the_lease_ends() {
-        let locks = locks();
-        let is_locked =
-            |locks: &LockTable, request| matches!(locks.try_lock(&request).unwrap(), LockAttempt::Locked);
-        assert!(is_locked(&locks, request(2, 20, 29, false)) && is_locked(&locks, request(3, 40, 49, true)));
-        locks.unlock(FILE, 1, 3, 5).unwrap();
-        locks.unlock_handle(FILE.file, 30);
-
-        let (next, kept) = resumed(&locks.journal);
-        let needed = [request(1, 0, 2, true), request(1, 6, 9, true), request(2, 20, 29, false)];
-        assert_eq!(kept, [needed.iter().map(|request| request.range).collect()]);
-        assert_eq!(next.conflict(&request(2, 7, 7, false)), Some(Some((needed[1].range, 1))));
-        assert!(is_locked(&next, request(3, 20, 21, false)) && !is_locked(&next, request(3, 40, 49, true)));
-        assert!(
-            next.holder() == Some(ClientId(1)) && next.has_lock_through(FILE.file, 10) && !is_lost(&next, 10)
-        );
-
-        next.state().lease = Some(Lease::new(&next.journal, ClientId(1), boot_time()));
-        assert!(is_lost(&resumed(&next.journal).0, 10), "the lease is over");
-        locks.end_lease();
-        assert!(is_lost(&resumed(&locks.journal).0, 10), "the lease was returned");
-    }
-
-    #[test]
-    fn a_file_has_no_more_ranges_than_the_masters_take() {
-        let locks = locks();
-        let lock = |owner, n: u64| locks.try_lock(&request(owner, n * 20, n * 20 + 9, false)).map(drop);
-        (1..CLAIM_RANGES_MAX as u64).for_each(|n| lock(1, n).unwrap());
-        assert_eq!(lock(2, 5000), Err(Errno::ENOLCK));
-        assert_eq!(locks.unlock(FILE, 1, 24, 25), Err(Errno::ENOLCK), "it would split a range");
-        assert_eq!(lock(2, 7), Ok(()), "the range is locked already");
-        locks.unlock(FILE, 1, 20, 29).unwrap();
-        assert_eq!(lock(2, 5000), Ok(()));
-        assert_eq!(locks.shrink_claim(FILE, true).unwrap().1.len(), CLAIM_RANGES_MAX);
-    }
-
-    #[test]
-    fn an_unconfirmed_claim_grants_nothing_and_is_returned() {
-        let locks = locks();
-        locks.set_unconfirmed(ClientId(1), FILE);
-        let wanted = request(2, 20, 29, true);
-        assert!(matches!(locks.try_lock(&wanted).unwrap(), LockAttempt::Unclaimed));
-        assert_eq!((locks.conflict(&wanted), locks.idle_claims(Duration::MAX)), (None, vec![FILE]));
-        let (_, kept) = locks.shrink_claim(FILE, true).unwrap();
-        assert_eq!(kept, [request(1, 0, 9, true).range].into_iter().collect());
-        assert_eq!(locks.idle_claims(Duration::MAX), []);
-    }
-
-    #[test]
-    fn a_process_relies_on_its_lock_until_it_unlocks_or_closes_it() {
-        let locks = locks();
-        let me = CallingProcess(std::process::id());
-        let lock = || locks.try_lock(&LockRequest { pid: me.0, ..request(2, 20, 29, true) }).unwrap();
-        let lease = |locks: &LockTable| locks.lease_relied_on(None, Some(me));
-
-        lock();
-        assert_eq!([lease(&locks), lease(&resumed(&locks.journal).0)], [Some(Some(ClientId(1))); 2]);
-        locks.unlock(FILE, 2, 0, u64::MAX).unwrap();
-        assert_eq!(lease(&locks), None);
-
-        lock();
-        locks.lose_lease(ClientId(1));
-        locks.begin_lease(ClientId(2), boot_time());
-        assert_eq!([lease(&locks), lease(&resumed(&locks.journal).0)], [Some(None); 2]);
-        locks.on_closed(20, Some(me));
-        assert_eq!(lease(&locks), None);
-    }
-
-    #[test]
-    fn deadlocks_are_detected() {
-        let mut state = LockState::default();
-        state.waits_for.insert(2, vec![3, 4]);
-        state.waits_for.insert(4, vec![5, 1]);
-        state.waits_for.insert(5, vec![4]);
-        assert!(state.is_deadlock(1, &[2]));
-        assert!(!state.is_deadlock(6, &[2]));
-    }
-}
+mod tests;

@@ -4,12 +4,13 @@
 
 use crate::handles::unfinished::{Subject, UnfinishedChanges};
 use crate::kernel::{CallingProcess, Outcome};
+use crate::locks::Locks;
 use crate::locks::ticket::Ticket;
 use crate::operations::Mount;
 use crate::view::KernelView;
 use client::{CallTicket, KillNotice, check_ticket};
 use common::FileId;
-use futures::future::{BoxFuture, FutureExt, join_all};
+use futures::future::{BoxFuture, FutureExt, OptionFuture, join_all};
 use std::sync::Arc;
 
 /// What a call does to its inodes.
@@ -53,22 +54,23 @@ impl Call {
 pub struct Calls<'a> {
     view: &'a Arc<KernelView>,
     unfinished: &'a Arc<UnfinishedChanges>,
+    locks: &'a Arc<Locks>,
 }
 
 impl Mount {
     pub fn calls(&self) -> Calls<'_> {
-        Calls { view: &self.view, unfinished: self.handles.unfinished() }
+        Calls { view: &self.view, unfinished: self.handles.unfinished(), locks: &self.locks }
     }
 }
 
 impl Calls<'_> {
-    /// Whether a killed program's change of this inode is under way. Calls on it must then go through
-    /// `run`, even if the mount could answer them at once.
+    /// Whether a killed program's change of this inode is under way, or its locks are suspended. Calls on it must
+    /// then go through `run`, even if the mount could answer them at once. Check a call's handle afterwards.
     pub fn must_wait(&self, id: FileId) -> bool {
-        self.unfinished.concern(id)
+        self.unfinished.concern(id) || self.locks.suspension_of([id].into_iter()).is_some()
     }
 
-    /// Runs an operation after the unfinished changes of its inodes. If the program is killed, this returns
+    /// Runs an operation when nothing makes its inodes wait any more. If the program is killed, this returns
     /// `EINTR` at once, and `cleanup` gets the result.
     pub fn run<T: Send + 'static, F, C>(
         &self,
@@ -80,14 +82,18 @@ impl Calls<'_> {
         F: Future<Output = Outcome<T>> + Send + 'static,
         C: FnOnce(T) + Send + 'static,
     {
-        let operation = match self.unfinished.end_of(call.inodes().map(Subject::Inode)) {
-            None => operation.left_future(),
-            Some(earlier) => Box::pin(async move {
-                earlier.await;
-                check_ticket()?;
+        let earlier = self.unfinished.end_of(call.inodes().map(Subject::Inode));
+        let suspension = self.locks.suspension_of(call.inodes());
+        let operation = if earlier.is_none() && suspension.is_none() {
+            operation.left_future()
+        } else {
+            Box::pin(async move {
+                OptionFuture::from(earlier).await;
+                OptionFuture::from(suspension).await.transpose()?;
+                check_ticket().await?;
                 operation.await
             })
-            .right_future(),
+            .right_future()
         };
 
         let kill = Arc::<KillNotice>::default();
@@ -96,26 +102,24 @@ impl Calls<'_> {
         let view = self.view.clone();
         let unfinished = self.unfinished.clone();
         call.caller.run_until_killed(kill, operation, move |rest| {
-            Calls { view: &view, unfinished: &unfinished }
-                .adopt(&call, Box::pin(rest.map(|done| _ = done.map(cleanup))))
+            adopt(view, &unfinished, &call, Box::pin(rest.map(|done| _ = done.map(cleanup))))
         })
     }
+}
 
-    /// Finishes the call of a killed program.
-    fn adopt(&self, call: &Call, rest: BoxFuture<'static, ()>) {
-        if call.effect == Effect::Nothing {
-            return drop(client::task::spawn(rest));
-        }
-        let locks = call.is_under_all_locks.then_some(Subject::Locks);
-        let changed = call.inodes().chain(call.unlinked).map(Subject::Inode);
-        let unfinished = self.unfinished.begin(changed.chain(locks));
-        let inodes = call.inodes();
-        let view = self.view.clone();
-        client::task::spawn(async move {
-            rest.await;
-            // The kernel has not learned the outcome.
-            join_all(inodes.map(|id| view.invalidate_after_kill(id))).await;
-            drop(unfinished);
-        });
+/// Finishes the call of a killed program.
+fn adopt(view: Arc<KernelView>, all: &Arc<UnfinishedChanges>, call: &Call, rest: BoxFuture<'static, ()>) {
+    if call.effect == Effect::Nothing {
+        return drop(client::task::spawn(rest));
     }
+    let locks = call.is_under_all_locks.then_some(Subject::Locks);
+    let changed = call.inodes().chain(call.unlinked).map(Subject::Inode);
+    let unfinished = all.begin(changed.chain(locks));
+    let inodes = call.inodes();
+    client::task::spawn(async move {
+        rest.await;
+        // The kernel has not learned the outcome.
+        join_all(inodes.map(|id| view.invalidate_after_kill(id))).await;
+        drop(unfinished);
+    });
 }

@@ -21,7 +21,6 @@ impl Mount {
         handle: FileHandle,
         owner: u64,
     ) -> Option<impl Future<Output = Outcome<()>> + Send + use<>> {
-        // Checked before anything is sent: if locks were lost, this discards what was written under them.
         let checked = self.loss_checks().check_handle(id, handle);
         let target = Lockable { file: id, flock: false };
         let locked = self.locks.table().has_locked(target, owner);

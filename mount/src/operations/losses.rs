@@ -5,7 +5,6 @@
 use crate::handles::losses::ErrorReport;
 use crate::handles::{Handles, LossKind, LostHandles};
 use crate::kernel::{Errno, Outcome};
-use crate::locks::Locks;
 use crate::operations::Mount;
 use crate::view::KernelView;
 use common::FileId;
@@ -21,20 +20,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 pub struct LossChecks<'a> {
     view: &'a Arc<KernelView>,
-    locks: &'a Locks,
     handles: &'a Handles,
 }
 
 impl Mount {
     pub fn loss_checks(&self) -> LossChecks<'_> {
-        LossChecks { view: &self.view, locks: &self.locks, handles: &self.handles }
+        LossChecks { view: &self.view, handles: &self.handles }
     }
 }
 
 impl LossChecks<'_> {
     /// Fails if a handle has lost data or a lock.
     pub fn check_handle(&self, file: FileId, handle: FileHandle) -> Outcome<()> {
-        self.locks.table().check_lease();
         self.handles.check_not_lost(file, handle.0)
     }
 

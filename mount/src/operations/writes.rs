@@ -108,8 +108,10 @@ impl Mount {
 
         // Buffered data is sent without a ticket, so its chunk must exist before.
         let may_buffer = !self.calls().must_wait(id)
-            && (call.locks.is_none()
-                || self.handles.open_file(id).is_ok_and(|file| file.has_chunk_at(offset)));
+            && call.locks.as_ref().is_none_or(|locks| {
+                locks.holder().is_ok()
+                    && self.handles.open_file(id).is_ok_and(|file| file.has_chunk_at(offset))
+            });
         let must_clear = may_buffer && !request.keeps_set_ids && !self.rights().lacks_set_ids(id);
         let gathered = if may_buffer && !must_clear { self.try_buffer(request, data) } else { Gathered::Not };
         let step = match gathered {
@@ -155,8 +157,11 @@ impl Mount {
         let id = request.id;
         let race = match step {
             SlowWriteStep::ClearSetIds(data) => {
-                let cleared = self.rights().clear_set_ids(id, false).await;
-                cleared.and_then(|()| Ok(check_ticket()?)).inspect_err(|_| self.view.forget_contents(id))?;
+                let cleared = async {
+                    self.rights().clear_set_ids(id, false).await?;
+                    Outcome::Ok(check_ticket().await?)
+                };
+                cleared.await.inspect_err(|_| self.view.forget_contents(id))?;
                 let request = WriteRequest { keeps_set_ids: true, ..request };
                 let next = match self.try_buffer(request, &data) {
                     Gathered::Not => Some(SlowWriteStep::WriteUnbuffered(data)),

@@ -206,7 +206,7 @@ impl PendingChanges {
         change: impl FnOnce(&mut WriteBehind) -> Local<T>,
     ) -> Outcome<Option<T>> {
         let Some(sender) = self.sender_for(directory).await? else { return Ok(None) };
-        check_ticket()?;
+        check_ticket().await?;
         let changed = outcome_of(change(&mut sender.core()))?;
         Ok(changed.inspect(|_| sender.notify_queued()))
     }
@@ -294,7 +294,7 @@ impl PendingChanges {
         if !sender.ensure_delegated(name.directory).await? {
             return Ok(None);
         }
-        check_ticket()?;
+        check_ticket().await?;
         // Without a reserved file, the masters create one, or refuse with the reason.
         let Some((reserved, chunk)) = sender.take_reserved_file(name.directory).await else {
             return Ok(None);
@@ -364,7 +364,7 @@ impl PendingChanges {
 
         let Changes { mode, uid, gid, atime, mtime } = changes;
         let change = AttrChange { mode, uid, gid, atime, mtime };
-        check_ticket()?;
+        check_ticket().await?;
         let closes_directory = sender.core().closes_directory(inode, &change, known.as_ref());
         let changed = outcome_of(sender.core().set_attr(inode, change, known, boot_time(), now_ns()))?;
         let Some(attr) = changed else { return Ok(None) };

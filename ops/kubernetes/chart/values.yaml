@@ -39,8 +39,9 @@ servers:
     size: 10Gi
     # Further lines of the configuration file.
     settings: ""
-    # A tenth of a core keeps the leases on a busy node, but clients wait. For production, request a whole core.
-    resources: {requests: {cpu: 100m, memory: 256Mi}}
+    # A master can use one core. Unless you name its request, it requests 500m, or 100m without onePerNode or with a limit.
+    # That keeps the leases on a busy node, but a crowd then delays other calls by a second or two.
+    resources: {requests: {memory: 256Mi}}
     # A server delays its stop for up to so many seconds while the cluster cannot spare it.
     stopWithin: 604800
     # The seconds of maintenance that it announces when it stops. That ends when it is back.

@@ -4,10 +4,11 @@
 use super::World;
 use super::parts::oracle::AckedWrite;
 use common::fence::{WriterIds, fence_covers};
-use common::wire::client_master::{Condition, MasterReply, Mutation};
-use common::{ClientId, LockRange, Lockable, RequestId, Time};
+use common::wire::client_master::{Condition, MasterReply, MasterRequest, Mutation};
+use common::{ClientId, Code, LockRange, Lockable, RequestId, Time};
 use master_core::leader::EvictionStep;
 use master_core::{Command, LogCommand};
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub(super) struct Fencing {
@@ -16,6 +17,10 @@ pub(super) struct Fencing {
     awaited_fences: Vec<ClientId>,
     /// Fences that all stores enforce, each with the time at which that was confirmed.
     enforced_fences: Vec<(ClientId, Time)>,
+    /// The holders that were evicted, and not only silent.
+    evicted: BTreeSet<ClientId>,
+    /// The claims that were released, by their holders, without those of files that were claimed since.
+    untaken: BTreeMap<ClientId, Vec<Lockable>>,
 }
 
 impl Fencing {
@@ -54,18 +59,27 @@ impl World {
         let of = Lockable { file: chunk.file, flock: false };
         let range =
             LockRange { first: self.fencing.holder_count, last: self.fencing.holder_count, exclusive: true };
-        self.mutate(Mutation::Claim { holder, of, range, patient: false });
+        if let MasterReply::Claimed { .. } =
+            self.mutate(Mutation::Claim { holder, of, range, patient: false })
+        {
+            self.fencing.untaken.values_mut().for_each(|claims| claims.retain(|claim| *claim != of));
+        }
         self.mutate(Mutation::Unclaim { holder, of, keep: [range].into_iter().collect(), recalled: false });
     }
 
-    /// If `crashed` is set, fences only the writer's current worker. Otherwise revokes the writer's locks.
+    /// If `crashed` is set, fences only the writer's current worker. Otherwise the writer loses its locks: each
+    /// third one by an eviction, and the others by their silence.
     pub(super) fn fence(&mut self, writer: usize, crashed: bool) {
         let ids = WriterIds::of(self.writers[writer].id);
         let fence = if crashed {
             self.fencing.awaited_fences.push(ids.fence());
             Mutation::Fence { last: ids.fence() }
-        } else {
+        } else if writer.is_multiple_of(3) {
+            self.fencing.evicted.insert(ids.holder());
             Mutation::Evict { holder: ids.holder() }
+        } else {
+            self.apply(Command::Fence { holder: ids.holder() });
+            return;
         };
         assert_eq!(self.mutate(fence), MasterReply::Done);
     }
@@ -78,15 +92,36 @@ impl World {
         let ids = WriterIds::of(id);
         match locks.require_holder(ids.holder()) {
             Ok(()) => self.writers[writer].id = ids.next().id(0),
-            Err(_) => self.begin_locks(writer),
+            Err(_) => match self.reclaim(ids.holder()) {
+                Some(next) => self.writers[writer].id = WriterIds::of_holder(next).id(0),
+                None => self.begin_locks(writer),
+            },
         }
+    }
+
+    /// Asks for the locks of a fenced holder, and returns its next id if it gets any. Checks I13: it gets those
+    /// that nobody has taken, and no others. A writer that would have to wait gives them up.
+    fn reclaim(&mut self, holder: ClientId) -> Option<ClientId> {
+        let untaken =
+            self.fencing.untaken.remove(&holder).filter(|_| !self.fencing.evicted.contains(&holder));
+        let untaken = untaken.unwrap_or_default();
+        if let MasterReply::Refused { code, .. } = self.mutate(Mutation::ReclaimLocks { holder }) {
+            assert!(matches!(code, Code::Busy | Code::ClientEnded), "{code:?}");
+            assert_eq!(untaken, [], "{holder:?} has lost locks that nobody wanted");
+            return None;
+        }
+        let answer = self.masters.state.answer(None, MasterRequest::Claims { holder });
+        let Ok(MasterReply::Claims { holder: next, files }) = answer else { panic!("{answer:?}") };
+        assert_eq!(files, untaken, "{holder:?} gets other locks back than those that nobody has taken");
+        self.trace.push(format!("{} reclaim {holder:?}", self.now.0));
+        Some(next)
     }
 
     /// Releases locks and lets new workers begin, as the leader decides.
     pub(super) fn confirm_fences(&mut self) {
         let state = &self.masters.state;
         let leader = &mut self.masters.leader;
-        state.sharing().locks().holders().for_each(|holder| leader.on_holder_contact(holder, self.now));
+        state.sharing().locks().holders().for_each(|holder| _ = leader.on_holder_contact(holder, self.now));
 
         let is_enforced = |last: &mut ClientId| {
             state
@@ -106,7 +141,8 @@ impl World {
                 self.trace.push(format!("{} release {holder:?}", self.now.0));
                 let claimed = self.masters.state.sharing().locks().claimed_by(holder);
                 self.apply(Command::EndLocks { holder });
-                claimed.into_iter().for_each(|of| self.check_late_truncation(holder, of));
+                claimed.iter().for_each(|of| self.check_late_truncation(holder, *of));
+                self.fencing.untaken.insert(holder, claimed);
                 self.fencing.enforced_fences.push((holder, self.now));
             }
         }

@@ -13,7 +13,7 @@ use common::{ChunkHandle, ClientId, Code, FileId, RequestId, Span, StoreId, Time
 use master_core::leader::{Admission, DelegationLeases, PollOutcome, RECALL_WAIT_MAX, still_delegated};
 use master_core::recovery::StoreSurvey;
 use master_core::{Command, DelegationConflict, ExpiryCutoffs, LogCommand, Metadata, Reply, Requester};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 const STORES: usize = 3;
@@ -29,9 +29,8 @@ pub struct Masters {
     /// There is no leader before this time.
     leaderless_until: Time,
     pub holders: BTreeMap<ClientId, HolderProgress>,
-    /// The state before the trailing log entries that only grant delegations, and the changes that were applied
-    /// then. A recovery may lose those entries, and their retries are then carried out anew.
-    before_delegated: Option<(Metadata, BTreeSet<u64>)>,
+    /// The state before the trailing log entries that only grant delegations. A recovery may lose those.
+    before_delegated: Option<Metadata>,
     was_recovered: bool,
 }
 
@@ -87,8 +86,7 @@ impl World {
             matches!(mutation, Mutation::Delegation(DelegationRequest::Delegate { .. }))
         };
         if delegate(&entry.command) {
-            let before = || (masters.state.clone(), self.applied_changes.borrow().clone());
-            _ = masters.before_delegated.get_or_insert_with(before)
+            _ = masters.before_delegated.get_or_insert_with(|| masters.state.clone())
         } else {
             masters.before_delegated = None
         }
@@ -106,9 +104,8 @@ impl World {
         let before: Vec<ClientId> = self.masters.borrow().state.sharing().delegation_holders().collect();
         {
             let masters = &mut *self.masters.borrow_mut();
-            if let Some((state, applied_changes)) = masters.before_delegated.take() {
+            if let Some(state) = masters.before_delegated.take() {
                 masters.state = state;
-                self.applied_changes.replace(applied_changes);
             }
             let survey = all_copies(&masters.state);
             masters.state.recover(survey, &[], 0).expect("no store is lost");
@@ -335,7 +332,11 @@ impl World {
         }
 
         let is_first = self.applied_changes.borrow_mut().insert(self.change_of_request.borrow()[&request]);
-        assert!(is_first, "a change is carried out twice: {mutation:?}");
+        // A recovery ends all delegations, and forgets the answers that granted one, so that their retries are refused.
+        let is_forgotten_grant = matches!(mutation, Mutation::Delegation(DelegationRequest::Delegate { .. }))
+            && self.masters.borrow().was_recovered
+            && code == Some(Code::ClientEnded);
+        assert!(is_first || is_forgotten_grant, "a change is carried out twice: {mutation:?}");
         match mutation {
             Mutation::Delegation(DelegationRequest::Batch { holder, number, changes }) if had => {
                 assert!(

@@ -20,6 +20,7 @@ const RUNS: u64 = 4000;
 fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
     match mutant {
         Mutant::FenceIgnored | Mutant::FenceUnconfirmed | Mutant::HolderIgnored => Some(("fences", 1)),
+        Mutant::TakenLockReturned => Some(("fences", 1)),
         Mutant::FencedWriteUnawaited => Some(("fences-slow", 4)),
         Mutant::CorruptBase => Some(("damage", 278)),
         Mutant::AsideServes => Some(("hangs", 88)),

@@ -8,7 +8,7 @@ use crate::support::needs::{Need, require};
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
 use client::{Client, LockTicket, OpenFile, with_ticket};
-use common::{ClientId, Code};
+use common::{ClientId, Code, LockRange};
 use futures::poll;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -112,6 +112,56 @@ fn locks_outlive_a_leader_and_end_with_their_machine() {
     assert!(is_locked(again.try_lock()));
     here_s.unlock().unwrap();
     assert!(!is_locked(again.try_lock()));
+}
+
+#[test]
+fn a_silent_mount_gets_back_the_locks_and_writes_that_nobody_has_taken() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&[]);
+    let sleeps = m.again("sleeps", &[]);
+    let evicted = m.again("evicted", &[]);
+    ["kept", "taken", "tested", "evicted", "journal"]
+        .iter()
+        .for_each(|name| fs::write(m.at(name), "old").unwrap());
+    let files = [(&sleeps, "kept"), (&sleeps, "taken"), (&sleeps, "tested"), (&evicted, "evicted")];
+    let files = files.map(|(mount, name)| open(&mount.point.join(name)));
+    files.iter().for_each(|file| file.lock().unwrap());
+    let rival = open(&m.at("taken"));
+    let locks = m.runtime.block_on(m.client.locks()).unwrap();
+    let claim_of = |path: &[u8]| locks.iter().find(|item| item.path.as_deref() == Some(path)).unwrap();
+    // From here on, a child process would send this data, and wait for a stopped mount.
+    files.iter().for_each(|file| file.write_all_at(b"new", 0).unwrap());
+
+    std::thread::scope(|scope| {
+        let stopped = [&sleeps, &evicted].map(|mount| Paused::new(Some(worker_of(&mount.process))));
+        let waiting = blocked_in(scope, "request_wait", || files[0].write_all_at(b"er", 3));
+        rival.lock().unwrap();
+        rival.write_all_at(b"own", 0).and_then(|()| rival.sync_all()).and_then(|()| rival.unlock()).unwrap();
+        let lapsed = || m.runtime.block_on(m.client.lapsed_locks()).unwrap();
+        until("the claims do not lapse", || lapsed().len() == 3);
+        m.runtime.block_on(async {
+            m.client.evict(claim_of(b"/evicted").holder).await.unwrap();
+            let tester = m.client.begin_locks("tester".into()).await.unwrap();
+            let conflict = m.client.lock_conflict(tester, claim_of(b"/tested").of, LockRange::ALL, false);
+            assert_eq!(conflict.await.unwrap(), None);
+        });
+        drop(stopped);
+        waiting.join().unwrap().unwrap();
+    });
+
+    let [kept, taken, tested, evicted] = files;
+    kept.sync_all().unwrap();
+    assert_eq!([&taken, &tested, &evicted].map(|file| is_eio(file.sync_all())), [true; 3]);
+    assert!(is_eio(fs::remove_file(sleeps.point.join("journal"))), "this process has lost a lock");
+    drop((taken, tested));
+    fs::remove_file(sleeps.point.join("journal")).unwrap();
+    assert!(is_locked(open(&m.at("kept")).try_lock()));
+    assert_eq!(
+        ["/kept", "/taken"].map(|path| m.runtime.block_on(m.client.read(path)).unwrap()),
+        [&b"newer"[..], b"own"]
+    );
 }
 
 /// An unlock flushes nothing while no other mount wants the lock.

@@ -2,6 +2,7 @@
 //! be sent, so a log could stay in the client's memory for days.
 
 use super::{FileState, OpenFile, Shared};
+use crate::masters::call_ticket::Suspension;
 use crate::{Changes, Client};
 use common::wire::path::inode_path;
 use std::collections::BTreeMap;
@@ -75,9 +76,9 @@ async fn run(timer: Weak<FlushTimer>) {
 
 #[doc(hidden)]
 impl Client {
-    /// Registers a callback that runs before each write attempt. It calls `OpenFile::abandon` if locks are
-    /// lost, which a machine that was suspended may not have noticed yet.
-    pub fn look_before_sending(&self, look: impl Fn() + Send + Sync + 'static) {
+    /// Registers a callback that runs before each write attempt, since a paused machine may not have noticed that
+    /// its lease has ended. The write waits for its result, and is dropped if `OpenFile::abandon` is called meanwhile.
+    pub fn look_before_sending(&self, look: impl Fn() -> Option<Suspension> + Send + Sync + 'static) {
         self.inner.io.set_before_sending(Box::new(look));
     }
 

@@ -78,7 +78,7 @@ impl OpenFile {
     /// Writes at an offset. Returns when the data is buffered, not when it is durable.
     pub async fn write(&self, offset: u64, mut data: &[u8]) -> Result<()> {
         check_writable(self.file)?;
-        let cancel = self.cancel_flag_of_call()?;
+        let cancel = self.cancel_flag_of_call().await?;
         let mut state = self.state.lock().await;
         if data.is_empty() {
             return Ok(());
@@ -91,7 +91,7 @@ impl OpenFile {
         if state.buffer.is_empty() {
             self.allocate_chunks(&mut state, offset..offset.saturating_add(data.len() as u64)).await?;
         }
-        check_ticket()?;
+        check_ticket().await?;
         self.begin_write(&mut state).await?;
         self.mark_written(&mut state);
 
@@ -149,10 +149,10 @@ impl OpenFile {
     /// Appends a record at the current end of the file. It is durable when this returns. Returns its offset.
     pub async fn append(&self, record: &[u8]) -> Result<u64> {
         check_writable(self.file)?;
-        let cancel = self.cancel_flag_of_call()?;
+        let cancel = self.cancel_flag_of_call().await?;
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
-        check_ticket()?;
+        check_ticket().await?;
 
         let written_before = state.written_at;
         let kept_mtime = state.keeps_mtime;
@@ -236,9 +236,9 @@ impl OpenFile {
 
     /// The flag that is set when the locks of the current call are lost. The ticket is checked afterwards, since
     /// a flag from after the loss would belong to later locks.
-    fn cancel_flag_of_call(&self) -> Result<Arc<AtomicBool>> {
+    async fn cancel_flag_of_call(&self) -> Result<Arc<AtomicBool>> {
         let cancel = self.cancel_flag();
-        check_ticket().map(|()| cancel)
+        check_ticket().await.map(|()| cancel)
     }
 
     fn cancel_flag(&self) -> Arc<AtomicBool> {

@@ -34,27 +34,46 @@ impl<T: Ord> Recalls<T> {
     }
 }
 
+/// Beyond this time between two looks for silent clients, the leader was paused, or had no majority.
+const LOOK_INTERVAL_MAX: Span = Span::from_ms(2000);
+
 impl Leadership {
-    /// Renews the lease of a client with lock delegations.
-    pub fn on_holder_contact(&mut self, holder: ClientId, at: Time) {
-        let at = self.leases.not_before_election(at);
-        let heard = self.lock_holder_contacts.entry(holder).or_insert(at);
-        *heard = at.max(*heard);
+    /// Call this with a majority, before each look for silent clients. No client can renew its lease during an
+    /// absence of the leader, so that time does not count.
+    pub fn excuse_own_absence(&mut self, now: Time, state: &Metadata) {
+        let absence = now.since(std::mem::replace(&mut self.holders_checked_at, now) + LOOK_INTERVAL_MAX);
+        if absence == Span(0) {
+            return;
+        }
+        for holder in state.sharing().locks().holders() {
+            let elected = Some(self.leases.not_before_election(Time(0)));
+            let heard = self.lock_holder_contacts.entry(holder).or_insert(elected);
+            *heard = heard.map(|heard| heard.max(now.min(heard + absence)));
+        }
     }
 
-    /// The clients with delegations that were silent for too long.
+    /// Renews the lease of a client with lock delegations. Returns `false` if the client was given up: the entry
+    /// that ends its claims may be on its way.
+    pub fn on_holder_contact(&mut self, holder: ClientId, at: Time) -> bool {
+        let at = self.leases.not_before_election(at);
+        let heard = self.lock_holder_contacts.entry(holder).or_insert(Some(at));
+        *heard = heard.map(|heard| heard.max(at));
+        heard.is_some()
+    }
+
+    /// The clients with delegations that were silent for too long. No later contact saves them.
     pub fn silent_holders(&mut self, now: Time, state: &Metadata) -> Vec<ClientId> {
         self.lock_holder_contacts.retain(|holder, _| state.sharing().locks().is_holder(*holder));
-        let silent_for = |holder: &ClientId| match self.lock_holder_contacts.get(holder) {
-            Some(heard) => now.since(*heard),
-            None => self.leases.term_age(now),
+        let is_silent = |holder: &ClientId| {
+            let silent_for = match self.lock_holder_contacts.get(holder) {
+                Some(heard) => heard.map(|heard| now.since(heard)),
+                None => Some(self.leases.term_age(now)),
+            };
+            silent_for.is_none_or(|silent_for| silent_for > Span::from_ms(LOCK_LEASE_MS))
         };
-        state
-            .sharing()
-            .locks()
-            .holders()
-            .filter(|holder| silent_for(holder) > Span::from_ms(LOCK_LEASE_MS))
-            .collect()
+        let silent: Vec<ClientId> = state.sharing().locks().holders().filter(is_silent).collect();
+        self.lock_holder_contacts.extend(silent.iter().map(|holder| (*holder, None)));
+        silent
     }
 
     /// The clients that lose their locks, and the next step for each.

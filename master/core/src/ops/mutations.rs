@@ -253,10 +253,15 @@ impl Mutations<'_> {
                 self.sharing.locks_mut().release_unless_fenced(*holder);
                 Ok(MasterReply::Done)
             }
+            Mutation::Evict { holder } if self.step.has(Feature::LapsedClaims) => {
+                self.sharing.locks_mut().evict(*holder);
+                Ok(MasterReply::Done)
+            }
             Mutation::Fence { last } | Mutation::Evict { holder: last } => {
                 self.sharing.locks_mut().fence(*last);
                 Ok(MasterReply::Done)
             }
+            Mutation::ReclaimLocks { holder } => self.sharing.locks_mut().reclaim(*holder),
             Mutation::Delegation(request) => {
                 self.delegation_ops().apply_delegation_request(entry, request, by)
             }

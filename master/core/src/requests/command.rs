@@ -14,7 +14,7 @@ use common::wire::objects::Deletion;
 use common::wire::s3_keys::NewS3Key;
 use common::wire::strips::JobReport;
 use common::{
-    ChunkHandle, ClientId, ClientNumber, Epoch, ErasureCode, FileId, Principal, PublicKey, Refusal,
+    ChunkHandle, ClientId, ClientNumber, Epoch, ErasureCode, FileId, Lockable, Principal, PublicKey, Refusal,
     RequestId, Secret, ServerId, SessionId, StoreId,
 };
 
@@ -165,6 +165,9 @@ pub enum Command {
     ExpireObjects { bucket: FileId, revision: u64, deletions: Vec<Deletion> },
     /// Records space, repairs and clients of the last minute. Masters accept it with `Feature::Trends`.
     Trend(MinuteTrend),
+    /// A client is about to be told that a lapsed claim is free, so that claim must not come back. Masters accept
+    /// it with `Feature::LapsedClaims`.
+    ForgetLapsedClaims { of: Lockable },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -254,6 +254,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .limited(Confinement::Mutation(limit_unclaim))
             .also_on_full_disk(),
         Mutation::EndLocks { .. } | Mutation::EndClient => for_readers().also_on_full_disk(),
+        Mutation::ReclaimLocks { .. } => for_readers().requires(Feature::LapsedClaims).also_on_full_disk(),
         Mutation::Fence { last } => for_writers()
             .invalid_if(is_holder_fence(*last), "only administrators can fence a holder of locks")
             .requires(Feature::Fences)

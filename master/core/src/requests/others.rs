@@ -101,6 +101,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         // Locks and delegations. A holder's id needs no access check: it is random, and only its client knows
         // it.
         MasterRequest::Recalls { .. } => for_readers(LongPoll),
+        MasterRequest::Claims { .. } => for_readers(State),
         MasterRequest::LockConflict { of, .. } => for_readers(LongPoll).file(of.file, FileUse::Reads),
         MasterRequest::DelegationRecalls { .. } => for_readers(LongPoll),
 
@@ -112,7 +113,9 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         }
         MasterRequest::SlowRequests | MasterRequest::HasSpace => not_for_limited(Need::Certificate),
         MasterRequest::Stop { who: None, .. } => not_for_limited(Need::Member),
-        MasterRequest::Locks { .. } | MasterRequest::StoreDetails { .. } => admin_query(State),
+        MasterRequest::Locks { .. }
+        | MasterRequest::LapsedLocks { .. }
+        | MasterRequest::StoreDetails { .. } => admin_query(State),
         MasterRequest::Repairs
         | MasterRequest::StoreDrains
         | MasterRequest::Drains

@@ -13,6 +13,7 @@ use crate::state::namespace::lifecycle::Lifecycle;
 use crate::state::namespace::trash::{TrashKey, TrashRecord};
 use crate::state::namespace::unnamed::UnnamedReason;
 use crate::state::sharing::delegations::DelegationHolder;
+use crate::state::sharing::lapsed_claims::LapsedHolder;
 use crate::state::sharing::locks::{Claim, Holder};
 use crate::state::sharing::overwriting::OverwritePeriod;
 use crate::state::storage::chunks::table::Coding;
@@ -278,6 +279,10 @@ pub(crate) enum Part {
     Trends(Vec<(i64, MinuteTrend)>),
     /// Empty before `Feature::Caps`.
     Caps(Vec<(Capped, Cap)>),
+    /// Empty before `Feature::LapsedClaims`, like the next two.
+    SilentHolders(Vec<(ClientId, ())>),
+    LapsedHolders(Vec<(ClientId, LapsedHolder)>),
+    LapsedClaims(Vec<((Lockable, ClientId), Claim)>),
 }
 
 pub(crate) fn rows_of<'a, K: Clone + 'a, V: 'a>(

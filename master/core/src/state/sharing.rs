@@ -3,6 +3,7 @@
 
 mod changes;
 pub(crate) mod delegations;
+pub(crate) mod lapsed_claims;
 pub(crate) mod locks;
 pub(crate) mod overwriting;
 pub(crate) mod restore;
@@ -57,9 +58,7 @@ impl Sharing {
 
     /// Ends all locks and delegations after a recovery.
     pub(crate) fn end_all_holders(&mut self) {
-        for holder in self.locks.holders().collect::<Vec<_>>() {
-            self.locks.remove_holder(holder);
-        }
+        self.locks.end_all();
         // End all directory delegations: the holders may have other directories by now, and use them until
         // they learn of the end.
         if !Mutant::DelegationsRecovered.on() {

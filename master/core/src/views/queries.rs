@@ -96,6 +96,10 @@ impl<'s> Queries<'s> {
             MasterRequest::Locks { after, limit } => {
                 Ok(self.sharing.locks().list(self.namespace.tree(), after, limit))
             }
+            MasterRequest::LapsedLocks { after, limit } => {
+                Ok(self.sharing.locks().list_lapsed(self.namespace.tree(), after, limit))
+            }
+            MasterRequest::Claims { holder } => self.sharing.locks().present_claims(holder),
             MasterRequest::ListObjects(request) => {
                 Ok(MasterReply::Object(ObjectReply::Page(self.objects().list_objects(by, &request)?)))
             }

@@ -38,11 +38,26 @@ fn a_client_with_locks_may_be_silent_for_15_seconds() {
     assert_eq!(silent(15_001), [THIRD], "this leader has never heard of it");
     assert_eq!(silent(20_001), [FIRST, THIRD]);
     assert_eq!(silent(21_001), [FIRST, SECOND, THIRD]);
+    assert!(!cluster.leader.on_holder_contact(FIRST, ms(21_002)), "its fence may be on the way");
+    assert_eq!(cluster.leader.silent_holders(ms(21_003), &cluster.state), [FIRST, SECOND, THIRD]);
     // The next leader does not know who was heard of just before it began.
     cluster.leader.enter_term(2, ms(30_000), 0);
-    cluster.leader.on_holder_contact(FIRST, ms(29_000));
+    assert!(cluster.leader.on_holder_contact(FIRST, ms(29_000)));
     assert_eq!(cluster.leader.silent_holders(ms(45_000), &cluster.state), []);
     assert_eq!(cluster.leader.silent_holders(ms(45_001), &cluster.state), [FIRST, SECOND, THIRD]);
+}
+
+#[test]
+fn the_absence_of_the_leader_is_no_silence_of_its_clients() {
+    let mut cluster = with_holders();
+    cluster.leader.on_holder_contact(FIRST, ms(1000));
+    for at in [1000, 121_000] {
+        cluster.leader.excuse_own_absence(ms(at), &cluster.state);
+    }
+    let mut silent = |at| cluster.leader.silent_holders(ms(at), &cluster.state);
+    assert_eq!(silent(133_000), []);
+    assert_eq!(silent(133_001), [SECOND, THIRD]);
+    assert_eq!(silent(134_001), [FIRST, SECOND, THIRD]);
 }
 
 #[test]

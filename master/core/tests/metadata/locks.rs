@@ -2,7 +2,7 @@
 
 use crate::driver::{Driver, Queries, code, create, image};
 use common::wire::client_master::{
-    AssumedRights, Condition, ExpectedKind, LockItem, MasterReply, Mutation, SetTime,
+    AssumedRights, Condition, ExpectedKind, LockItem, MasterReply, MasterRequest, Mutation, SetTime,
 };
 use common::*;
 use master_core::{Command, LogCommand};
@@ -197,6 +197,102 @@ fn a_fenced_client_keeps_its_claims_but_cannot_use_them() {
             "the fence outlives the holder"
         );
     }
+}
+
+/// Registers a client that claims shared locks of these files.
+fn holder_of(d: &mut Driver, family: u64, files: &[Lockable]) -> ClientId {
+    let holder = fence::WriterIds::first(family).holder();
+    d.mutate(begin(holder));
+    for file in files {
+        claimed(d.mutate(claim(holder, *file, range(0, 0, false))));
+        d.mutate(keep(holder, *file, &[range(0, 0, false)], false));
+    }
+    holder
+}
+
+fn fall_silent(d: &mut Driver, holder: ClientId) {
+    d.apply(Command::Fence { holder });
+    d.apply(Command::EndLocks { holder });
+}
+
+fn reclaim(d: &mut Driver, holder: ClientId) -> Result<(ClientId, Vec<Lockable>), Code> {
+    code(&d.mutate(Mutation::ReclaimLocks { holder })).map_or(Ok(()), Err)?;
+    d.state.check();
+    match d.state.answer(None, MasterRequest::Claims { holder }) {
+        Ok(MasterReply::Claims { holder, files }) => Ok((holder, files)),
+        other => panic!("no claims: {other:?}"),
+    }
+}
+
+#[test]
+fn a_silent_client_gets_the_claims_back_that_nobody_has_taken() {
+    let files = [of(5, false), of(5, true), of(6, false)];
+    let mut d = Driver::new();
+    let first = holder_of(&mut d, 1, &files);
+    assert_eq!(reclaim(&mut d, first), Ok((first, files.into())), "the masters have not missed it");
+
+    d.apply(Command::Fence { holder: first });
+    assert_eq!(reclaim(&mut d, first), Err(Code::Busy), "its writes can still take effect");
+    d.state = d.reread();
+    d.apply(Command::EndLocks { holder: first });
+    assert_eq!(listed(&d), []);
+    // This lock has no conflict, and is gone again. But its program has seen that nobody else had one.
+    let rival = holder_of(&mut d, 2, &files[..1]);
+    d.mutate(Mutation::EndLocks { holder: rival });
+    d.state = d.reread();
+
+    let second = fence::next_holder(first);
+    assert_eq!(reclaim(&mut d, first), Ok((second, files[1..].into())));
+    assert_eq!(code(&d.mutate(keep(first, files[1], &[], false))), Some(Code::ClientEnded));
+    assert_eq!(reclaim(&mut d, first), Ok((second, files[1..].into())), "it has missed the answer");
+    fall_silent(&mut d, second);
+    assert_eq!(reclaim(&mut d, first), Ok((fence::next_holder(second), files[1..].into())));
+}
+
+#[test]
+fn an_evicted_client_gets_no_claim_back_whenever_the_eviction_comes() {
+    for evicted_before in 0..4 {
+        let mut d = Driver::new();
+        let holder = holder_of(&mut d, 1, &[of(5, false)]);
+        for step in 0..4 {
+            if step == evicted_before {
+                d.mutate(Mutation::Evict { holder });
+            }
+            match step {
+                0 => drop(d.apply(Command::Fence { holder })),
+                1 => drop(d.apply(Command::EndLocks { holder })),
+                2 => assert_eq!(reclaim(&mut d, holder).is_ok(), evicted_before == 3),
+                _ => assert_eq!(reclaim(&mut d, holder), Err(Code::ClientEnded)),
+            }
+        }
+    }
+}
+
+#[test]
+fn the_oldest_lapsed_claims_make_room() {
+    let mut d = Driver::new();
+    let ranges: Vec<_> = (0..limits::CLAIM_RANGES_MAX as u64).map(|n| range(2 * n, 2 * n, true)).collect();
+    let fitting = (limits::LAPSED_RANGES_MAX / ranges.len()) as u64;
+    let holders = (1..=fitting + 1).map(|n| {
+        let holder = fence::WriterIds::first(n).holder();
+        d.mutate(begin(holder));
+        claimed(d.mutate(claim(holder, of(n, false), LockRange::ALL)));
+        d.mutate(keep(holder, of(n, false), &ranges, false));
+        fall_silent(&mut d, holder);
+        holder
+    });
+    let holders: Vec<_> = holders.collect();
+    assert_eq!(reclaim(&mut d, holders[0]), Err(Code::ClientEnded));
+    assert!(reclaim(&mut d, holders[1]).is_ok());
+}
+
+#[test]
+fn a_recovery_ends_lapsed_claims() {
+    let mut d = Driver::new();
+    let holder = holder_of(&mut d, 1, &[of(5, false)]);
+    fall_silent(&mut d, holder);
+    d.state.recover(Default::default(), &[], 0).unwrap();
+    assert_eq!(reclaim(&mut d, holder), Err(Code::ClientEnded));
 }
 
 #[test]

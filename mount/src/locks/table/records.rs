@@ -10,19 +10,6 @@ pub(super) fn claim_record(journal: &Arc<Journal>, target: Lockable) -> Record {
     journal.add(RecordKind::LockClaim, &[target.file.0, target.flock.into()], &[])
 }
 
-impl Lease {
-    pub(super) fn new(journal: &Arc<Journal>, holder: ClientId, until: Time) -> Lease {
-        let record =
-            journal.add(RecordKind::Lease, &[holder.0 as u64, (holder.0 >> 64) as u64, until.0], &[]);
-        Lease { holder, expires_at: until, record }
-    }
-
-    pub(super) fn extend(&mut self, until: Time) {
-        self.expires_at = self.expires_at.max(until);
-        self.record.set_word(2, self.expires_at.0);
-    }
-}
-
 impl OwnerLocks {
     /// Replaces the journal record. If a crash leaves the old and the new record, either is valid: the kernel
     /// resends the request that made the change.
@@ -47,7 +34,7 @@ impl LockTable {
         let lockable = |file, flock| Lockable { file: FileId(file), flock: flock != 0 };
         for (record, [low, high, until], _) in inherited.take(RecordKind::Lease) {
             let holder = ClientId(u128::from(high) << 64 | u128::from(low));
-            state.lease = Some(Lease { holder, expires_at: Time(until), record });
+            state.lease = Some(Lease::inherit(record, holder, Time(until)));
             self.mark_used();
         }
         for (record, [file, flock], _) in inherited.take(RecordKind::LockClaim) {
@@ -66,7 +53,8 @@ impl LockTable {
                     exclusive: exclusive != 0,
                 });
             }
-            held._process = state.processes.on_locked(held.pid, FileId(file));
+            let claim = state.file(&self.journal, lockable(file, flock)).tenure.clone();
+            held._process = state.processes.on_locked(held.pid, FileId(file), &claim);
             state.file(&self.journal, lockable(file, flock)).owners.insert(owner, held);
         }
 

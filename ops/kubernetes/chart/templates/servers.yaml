@@ -9,6 +9,10 @@
 {{- $isMaster := eq $kind "master" }}
 {{- $password := and $isMaster ($.Values.dashboard).passwordSecret }}
 {{- $server := list (printf "--masters=%s" (include "cairn.masters" $)) (printf "/data/%s/credential.toml" $kind) }}
+{{- if and $isMaster (not (dig "resources" "requests" "cpu" "" $own)) }}
+{{- $cpu := ternary "500m" "100m" (and $servers.onePerNode (not (dig "resources" "limits" "cpu" "" $own))) }}
+{{- $own = mergeOverwrite $own (dict "resources" (dict "requests" (dict "cpu" $cpu))) }}
+{{- end }}
 {{- if $servers.onePerNode }}
 {{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
 {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (dict "app.kubernetes.io/name" $name)) }}

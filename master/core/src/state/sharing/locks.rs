@@ -5,17 +5,19 @@
 //!
 //! A client that does not return its claims itself is *fenced* first (`common::fence`). It can do nothing
 //! with its claims from then on, but keeps them until the stores refuse its writes
-//! (`Leadership::holders_to_evict`).
+//! (`Leadership::holders_to_evict`). If it was only silent, and not evicted, they *lapse* then
+//! (`lapsed_claims`).
 
+use super::lapsed_claims::{LapsedClaims, LapsedHolder};
 use crate::tree::Tree;
 use crate::{Answer, require};
 use bincode::{Decode, Encode};
-use common::fence::Fences;
+use common::fence::{Fences, next_holder};
 use common::limits::{CLAIM_RANGES_MAX, HOLDER_CLAIMS_MAX, HOLDERS_MAX};
 use common::wire::client_master::{LockItem, MasterReply};
-use common::{ClientId, Code, LockRange, LockRanges, Lockable, Refusal};
+use common::{ClientId, Code, LockRange, LockRanges, Lockable, Mutant, Refusal};
 use imbl::OrdMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 /// After a recall, no claim is widened to the whole file for this much log time. Otherwise clients that take
@@ -25,6 +27,8 @@ const CONTENTION_BACKOFF_NS: u64 = 10_000_000_000;
 const CONTENDED_FILES_MAX: usize = 4096;
 /// Maximum number of claims in a page. It is low because finding each file's path is slow.
 const LOCKS_PAGE_MAX: u32 = 256;
+/// A client is found by this many of its latest ids.
+const KNOWN_IDS_MAX: usize = 16;
 
 /// A client that may have claims.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -51,7 +55,7 @@ pub struct LockConflict {
     pub is_widened: bool,
 }
 
-type ClaimKey = (Lockable, ClientId);
+pub(crate) type ClaimKey = (Lockable, ClientId);
 
 /// The lock tables, as they are saved in a Raft snapshot.
 #[derive(Clone, Debug, Default)]
@@ -62,6 +66,9 @@ pub(crate) struct LockTables {
     pub contended: OrdMap<Lockable, u64>,
     /// In an `Arc`, because the state is cloned often and fences rarely change.
     pub fences: Arc<Fences>,
+    /// The holders that are fenced only for their silence, so that their claims will lapse.
+    pub silent: OrdMap<ClientId, ()>,
+    pub lapsed: LapsedClaims,
 }
 
 /// All claims, and the clients that may have some.
@@ -88,6 +95,16 @@ impl Locks {
         })
     }
 
+    /// Whether a silent client could get a claim back that conflicts with this range.
+    pub fn has_lapsed_conflict(&self, of: Lockable, range: &LockRange) -> bool {
+        let mut lapsed = self.tables.lapsed.claims().range(keys_of_file(of));
+        lapsed.any(|(_, claim)| claim.ranges.conflict(range).is_some())
+    }
+
+    pub(crate) fn forget_lapsed(&mut self, of: Lockable) {
+        self.tables.lapsed.forget_file(of);
+    }
+
     pub(crate) fn has_range(&self, of: Lockable, holder: ClientId, range: &LockRange) -> bool {
         self.tables.claims.get(&(of, holder)).is_some_and(|claim| claim.ranges.covers(range))
     }
@@ -111,6 +128,56 @@ impl Locks {
         Arc::make_mut(&mut self.tables.fences).add(last);
     }
 
+    /// Fences a silent client, whose claims will lapse unless it is evicted.
+    pub(crate) fn fence_silent(&mut self, holder: ClientId) {
+        if self.require_holder(holder).is_ok() {
+            self.tables.silent.insert(holder, ());
+        }
+        self.fence(holder);
+    }
+
+    /// Fences a client, which gets no claim back.
+    pub(crate) fn evict(&mut self, holder: ClientId) {
+        let holder = self.present_id(holder);
+        self.forget_silence(holder);
+        self.fence(holder);
+    }
+
+    fn forget_silence(&mut self, holder: ClientId) {
+        self.tables.silent.remove(&holder);
+        self.tables.lapsed.take(holder);
+    }
+
+    /// The id that a client has now, after any number of `reclaim`. An unknown client keeps its id.
+    pub fn present_id(&self, holder: ClientId) -> ClientId {
+        let is_known = |id: &ClientId| self.is_holder(*id) || self.tables.lapsed.holders().contains_key(id);
+        let ids = std::iter::successors(Some(holder), |id| Some(next_holder(*id)));
+        ids.take(KNOWN_IDS_MAX).find(is_known).unwrap_or(holder)
+    }
+
+    /// Gives a client its lapsed claims under its next id, since the stores refuse the present one for good.
+    pub(crate) fn reclaim(&mut self, holder: ClientId) -> Answer<MasterReply> {
+        let holder = self.present_id(holder);
+        let Some(LapsedHolder { name, .. }) = self.tables.lapsed.holders().get(&holder).cloned() else {
+            let will_lapse = self.is_fenced(holder) && self.tables.silent.contains_key(&holder);
+            require(!will_lapse, Code::Busy, "earlier writes of this client can still take effect")?;
+            return self.require_holder(holder).map(|()| MasterReply::Done);
+        };
+        let next = next_holder(holder);
+        self.add_holder(next, &name)?;
+        for (of, claim) in self.tables.lapsed.take(holder) {
+            self.put_claim(of, next, Some(claim));
+        }
+        Ok(MasterReply::Done)
+    }
+
+    /// Answers `MasterRequest::Claims`.
+    pub(crate) fn present_claims(&self, holder: ClientId) -> Answer<MasterReply> {
+        let holder = self.present_id(holder);
+        self.require_holder(holder)?;
+        Ok(MasterReply::Claims { holder, files: self.claimed_by(holder) })
+    }
+
     fn is_fenced(&self, holder: ClientId) -> bool {
         self.fences().covering(holder).is_some()
     }
@@ -118,9 +185,28 @@ impl Locks {
     /// Releases all claims of a client at its request. A fenced client may still have writes in flight, so
     /// its claims stay.
     pub(crate) fn release_unless_fenced(&mut self, holder: ClientId) {
+        self.forget_silence(holder);
         if !self.is_fenced(holder) {
             self.remove_holder(holder);
         }
+    }
+
+    /// Releases all claims of a client that was silent or evicted.
+    pub(crate) fn release(&mut self, holder: ClientId, clock_ns: u64) {
+        if self.tables.silent.remove(&holder).is_some() {
+            let name = self.tables.holders[&holder].name.clone();
+            let claim = |of| (of, self.tables.claims[&(of, holder)].clone());
+            let claims = self.claimed_by(holder).into_iter().map(claim).collect();
+            self.tables.lapsed.add(holder, LapsedHolder { name, since_ns: clock_ns }, claims);
+        }
+        self.remove_holder(holder);
+    }
+
+    /// Ends all claims, also the lapsed ones: a recovered state may lack the claim that took one of them.
+    pub(crate) fn end_all(&mut self) {
+        self.holders().collect::<Vec<_>>().into_iter().for_each(|holder| self.remove_holder(holder));
+        self.tables.silent.clear();
+        self.tables.lapsed = LapsedClaims::default();
     }
 
     pub fn holders(&self) -> impl Iterator<Item = ClientId> + '_ {
@@ -145,34 +231,18 @@ impl Locks {
     }
 
     fn claims_of(&self, of: Lockable) -> impl Iterator<Item = (ClientId, &Claim)> {
-        let range = (of, ClientId(0))..=(of, ClientId(u128::MAX));
-        self.tables.claims.range(range).map(|((_, holder), claim)| (*holder, claim))
+        self.tables.claims.range(keys_of_file(of)).map(|((_, holder), claim)| (*holder, claim))
     }
 
     pub(crate) fn list(&self, tree: &Tree, after: Option<ClaimKey>, limit: u32) -> MasterReply {
-        let limit = limit.clamp(1, LOCKS_PAGE_MAX) as usize;
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let claims = self.tables.claims.range((from, Bound::Unbounded));
+        let name_of = |holder| self.tables.holders.get(&holder).map(|holder| holder.name.clone());
+        page_of_claims(&self.tables.claims, &name_of, tree, after, limit)
+    }
 
-        let item = |((of, holder), claim): (&ClaimKey, &Claim)| LockItem {
-            of: *of,
-            path: tree.path_of(of.file),
-            holder: *holder,
-            name: self.tables.holders.get(holder).map_or(String::new(), |h| h.name.clone()),
-            ranges: claim.ranges.clone(),
-            wide: claim.is_widened,
-        };
-        let bytes = |item: &LockItem| {
-            let path = item.path.as_ref().map_or(0, Vec::len);
-            path + item.name.len() + item.ranges.len() * size_of::<LockRange>()
-        };
-
-        let items = crate::page(claims.map(item), limit, bytes);
-        let last = items.last().map(|item| (item.of, item.holder));
-        let more = last.is_some_and(|last| {
-            self.tables.claims.range((Bound::Excluded(last), Bound::Unbounded)).next().is_some()
-        });
-        MasterReply::Locks { items, more }
+    pub(crate) fn list_lapsed(&self, tree: &Tree, after: Option<ClaimKey>, limit: u32) -> MasterReply {
+        let lapsed = &self.tables.lapsed;
+        let name_of = |holder| lapsed.holders().get(&holder).map(|holder| holder.name.clone());
+        page_of_claims(lapsed.claims(), &name_of, tree, after, limit)
     }
 
     pub(crate) fn add_holder(&mut self, holder: ClientId, name: &str) -> Answer<MasterReply> {
@@ -219,6 +289,9 @@ impl Locks {
 
         let reply = MasterReply::Claimed { ranges: claim.ranges.clone(), wide: claim.is_widened };
         self.put_claim(of, holder, Some(claim));
+        if !Mutant::TakenLockReturned.on() {
+            self.forget_lapsed(of);
+        }
         Ok(reply)
     }
 
@@ -247,8 +320,7 @@ impl Locks {
         Ok(MasterReply::Done)
     }
 
-    /// Removes a client and its claims: it has ended, or was silent for too long.
-    pub(crate) fn remove_holder(&mut self, holder: ClientId) {
+    fn remove_holder(&mut self, holder: ClientId) {
         for of in self.claimed_by(holder) {
             self.put_claim(of, holder, None);
         }
@@ -275,6 +347,8 @@ impl Locks {
     }
 
     pub(crate) fn check(&self) {
+        self.tables.lapsed.check();
+        assert!(self.tables.silent.keys().all(|id| self.is_holder(*id)), "only holders are silent");
         for ((of, holder), claim) in &self.tables.claims {
             assert!(claim.ranges.is_sound() && !claim.ranges.is_empty(), "{of:?}: {:?}", claim.ranges);
             assert!(
@@ -293,7 +367,41 @@ impl Locks {
     }
 }
 
-fn keys_of_holder(holder: ClientId) -> std::ops::RangeInclusive<(ClientId, Lockable)> {
+fn page_of_claims(
+    claims: &OrdMap<ClaimKey, Claim>,
+    name_of: &dyn Fn(ClientId) -> Option<String>,
+    tree: &Tree,
+    after: Option<ClaimKey>,
+    limit: u32,
+) -> MasterReply {
+    let limit = limit.clamp(1, LOCKS_PAGE_MAX) as usize;
+    let following = |key: Option<ClaimKey>| {
+        claims.range((key.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
+    };
+
+    let item = |((of, holder), claim): (&ClaimKey, &Claim)| LockItem {
+        of: *of,
+        path: tree.path_of(of.file),
+        holder: *holder,
+        name: name_of(*holder).unwrap_or_default(),
+        ranges: claim.ranges.clone(),
+        wide: claim.is_widened,
+    };
+    let bytes = |item: &LockItem| {
+        let path = item.path.as_ref().map_or(0, Vec::len);
+        path + item.name.len() + item.ranges.len() * size_of::<LockRange>()
+    };
+
+    let items = crate::page(following(after).map(item), limit, bytes);
+    let more = items.last().is_some_and(|last| following(Some((last.of, last.holder))).next().is_some());
+    MasterReply::Locks { items, more }
+}
+
+pub(super) fn keys_of_file(of: Lockable) -> RangeInclusive<ClaimKey> {
+    (of, ClientId(0))..=(of, ClientId(u128::MAX))
+}
+
+pub(super) fn keys_of_holder(holder: ClientId) -> RangeInclusive<(ClientId, Lockable)> {
     let of = |file, flock| Lockable { file: common::FileId(file), flock };
     (holder, of(0, false))..=(holder, of(u64::MAX, true))
 }

@@ -24,6 +24,13 @@ impl SharingBuilder {
                 let fences = Arc::make_mut(&mut self.locks.fences);
                 list.into_iter().for_each(|(number, last)| fences.restore(Fence { number, last_id: last }));
             }
+            Part::SilentHolders(list) => self.locks.silent.extend(list),
+            Part::LapsedHolders(list) => {
+                list.into_iter().for_each(|(id, holder)| self.locks.lapsed.put_holder(id, holder))
+            }
+            Part::LapsedClaims(list) => {
+                list.into_iter().for_each(|(key, claim)| self.locks.lapsed.put_claim(key, claim))
+            }
             Part::ContendedLocks(list) => self.locks.contended.extend(list),
             Part::DelegationHolders(list) => self.sharing.delegations.restore_holders(list),
             Part::Delegations(list) => self.sharing.delegations.restore_directories(list),

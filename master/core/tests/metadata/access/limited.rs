@@ -201,6 +201,7 @@ fn requests_reach_only_what_lies_within_the_root() {
         MasterRequest::Loss { store },
         MasterRequest::Remaining { store },
         MasterRequest::Locks { after: None, limit: 9 },
+        MasterRequest::LapsedLocks { after: None, limit: 9 },
         MasterRequest::Figures { after_ms: 0, limit: 2 },
         MasterRequest::SlowRequests,
         MasterRequest::HasSpace,
@@ -365,7 +366,12 @@ fn changes_reach_only_what_lies_within_the_root() {
         assert_eq!(code(&d.mutate_for(by.client, mutation)), Some(Code::NoRight));
     }
     let locks = Mutation::BeginLocks { holder: ClientId(5), name: String::new() };
-    for mutation in [locks, Mutation::EndLocks { holder: ClientId(5) }, Mutation::EndClient] {
+    for mutation in [
+        locks,
+        Mutation::ReclaimLocks { holder: ClientId(5) },
+        Mutation::EndLocks { holder: ClientId(5) },
+        Mutation::EndClient,
+    ] {
         assert_eq!(d.mutate_for(by.client, mutation), MasterReply::Done);
     }
 }
