@@ -58,7 +58,7 @@ pub async fn erasure(chunks: u64, dir: &Path, binary: &Path, json: bool) -> anyh
 struct DiskIo {
     read: u64,
     written: u64,
-    /// Bytes that the scrub has read, from disk or from the page cache.
+    /// Bytes that the scrub has read.
     scrubbed: u64,
 }
 
@@ -213,7 +213,6 @@ impl Bench {
         erasure::wait_for_chunks(&self.client, CODED_FILE, |config| !config.members.contains(&from)).await?;
         let after = self.disk_io_when_settled().await?;
         let per_byte = |total: u64| total as f64 / bytes as f64;
-        // Scrub reads are not subtracted: they fill the page cache, which saves the jobs the same disk reads.
         let scrubbed = per_byte(after.scrubbed - before.scrubbed);
         let read = per_byte(after.read - before.read);
         self.print(&format!("bytes read per {how} byte"), None, read);

@@ -296,6 +296,8 @@ mutants! {
     HolderIgnored,
     /// A silent client gets a lock back that another client has taken meanwhile (I13).
     TakenLockReturned,
+    /// A pass of the scrub goes on for as long as new chunks arrive (P4).
+    EndlessScrub,
     /// A Raft snapshot takes a page that has changed for the one that is saved.
     ChangedPageLooksSaved,
     /// A Raft snapshot refers to a page in an earlier file that it does not keep.

@@ -46,8 +46,9 @@ pub async fn handle_request(
     let origin = parts.headers.get("origin").cloned();
     let payer = Payer::new(connection.shared.client.clone());
     let mut body = RawBody::new(body, payer.clone());
+    let mut is_signed = false;
     let result = RequestHandler { connection: &connection, record: &mut record, payer: &payer }
-        .run(parts, &mut body)
+        .run(parts, &mut body, &mut is_signed)
         .await;
     record.received_bytes = body.received_bytes;
     let mut answer = match result {
@@ -64,6 +65,9 @@ pub async fn handle_request(
             Answer::error(&error, &record.id)
         }
     };
+    if is_signed {
+        answer = for_its_caller_only(answer);
+    }
     if is_head {
         answer.content = Content::Buffered(Default::default());
     }
@@ -76,6 +80,15 @@ pub async fn handle_request(
     Ok(connection.shared.cors.add_headers(answer, origin.as_ref()).into_response(record))
 }
 
+/// Keeps shared caches from giving an answer to others. `Cache-Control` cannot do that, since it is an attribute
+/// of the object, which programs copy.
+fn for_its_caller_only(answer: Answer) -> Answer {
+    answer
+        .varying_by("Authorization")
+        .with_header("cdn-cache-control", "no-store")
+        .with_header("x-accel-expires", "0")
+}
+
 /// Parses and authenticates one request, and then runs the operation that it asks for.
 struct RequestHandler<'a> {
     connection: &'a Connection,
@@ -84,16 +97,17 @@ struct RequestHandler<'a> {
 }
 
 impl RequestHandler<'_> {
-    async fn run(self, parts: Parts, body: &mut RawBody) -> Result<Answer> {
+    async fn run(self, parts: Parts, body: &mut RawBody, is_signed: &mut bool) -> Result<Answer> {
         let shared = &self.connection.shared;
         let head = Head::parse(parts.method, &parts.uri, parts.headers)?;
+        *is_signed = Signature::is_present(&head);
         let target = Target::of(&head, shared.domain.as_deref())?;
         self.record.target = target.clone();
         if head.method == Method::OPTIONS {
             self.record.op = "Preflight";
             return shared.cors.preflight(&head);
         }
-        match Signature::is_present(&head) {
+        match *is_signed {
             false if form::is_form(&head, &target) => {
                 Box::pin(self.run_form_upload(head, target, body)).await
             }

@@ -44,7 +44,7 @@ impl Chunks {
         self.range(..)
     }
 
-    pub fn range(&self, range: impl RangeBounds<ChunkHandle>) -> impl Iterator<Item = &Replica> {
+    pub fn range(&self, range: impl RangeBounds<ChunkHandle>) -> impl DoubleEndedIterator<Item = &Replica> {
         self.map.range(range).map(|(_, replica)| &**replica)
     }
 

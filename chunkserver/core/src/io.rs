@@ -202,6 +202,8 @@ pub struct ScrubCursor {
     pub chunk: ChunkHandle,
     /// The steps so far, from which the progress is estimated.
     pub steps: u64,
+    /// Newer chunks than this one are left to the next pass. `None` if that is not decided yet.
+    pub newest: Option<ChunkHandle>,
 }
 
 /// A request to the masters about a chunk.

@@ -6,7 +6,7 @@
 #   quick   boto3 and aws of PyPI, mc of conda-forge and Chromium, in about a minute. Needs Python 3.11, curl,
 #           openssl and micromamba. As root, it installs Chromium from Debian if that is missing
 #   slow    other programs, tables, killed servers and listings, in sizes that suit a debug build. Needs Debian's
-#           awscli, python3-boto3, rclone, restic and s3cmd, which it installs as root
+#           awscli, nginx, python3-boto3, rclone, restic and s3cmd, which it installs as root
 #   all     both, with large files and listings
 #
 # CAIRN names the program (target/debug/cairn), and SEED repeats a run. The sizes of `all` suit a release build:
@@ -49,7 +49,7 @@ if ! command -v "${CHROMIUM:-chromium}" > /dev/null; then
     apt-get update -q
     apt-get install -q -y chromium
 fi
-packages=(awscli python3-boto3 rclone restic s3cmd)
+packages=(awscli nginx-light python3-boto3 rclone restic s3cmd)
 if [ $needs = slow ] && ! dpkg -L "${packages[@]}" &> /dev/null; then
     ((EUID == 0)) || fail "install these packages with apt-get: ${packages[*]}"
     apt-get update -q

@@ -91,6 +91,13 @@ impl Answer {
         self
     }
 
+    /// Adds a header of the request to those on which the answer depends. Some caches read only one line of them.
+    pub fn varying_by(self, name: &str) -> Answer {
+        let earlier = self.headers.get("vary").and_then(|names| names.to_str().ok());
+        let names = earlier.map_or(name.into(), |earlier| format!("{earlier}, {name}"));
+        self.with_header("vary", names)
+    }
+
     pub fn with_opt_header(self, name: &str, value: Option<impl AsRef<str>>) -> Answer {
         value.into_iter().fold(self, |answer, value| answer.with_header(name, value))
     }

@@ -58,7 +58,7 @@ impl Cors {
             return answer;
         }
         // Without `Vary`, a cache could serve a page a response that lacks the CORS headers.
-        let answer = answer.with_header("vary", "Origin");
+        let answer = answer.varying_by("Origin");
         let Some(allowed) = origin.and_then(|origin| self.allowed_origin(origin.as_bytes())) else {
             return answer;
         };

@@ -1019,5 +1019,6 @@ mod gather;
 mod log_end;
 mod read_errors;
 mod room;
+mod scrub;
 mod seeking;
 mod trim;

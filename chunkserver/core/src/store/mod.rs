@@ -583,7 +583,8 @@ impl Store {
     fn submit_read(&mut self, segment: u32, read: DiskRead, of: ReadPurpose, out: &mut Outbox) {
         let (offset, len) = read.next_range();
         let class = read.class;
-        let is_direct = class == Class::Scrub && self.queue.is_seeking();
+        // The page cache would hide damage on the disk from the scrub.
+        let is_direct = class == Class::Scrub;
         let kind =
             if is_direct { DiskKind::ReadDirect { offset, len } } else { DiskKind::Read { offset, len } };
         self.submit(FileRef::Extents(segment), kind, PendingOp::Read(read, of), class, out);

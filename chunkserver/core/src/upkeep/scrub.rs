@@ -2,6 +2,8 @@
 //! disk seeks. The masters replace a copy that does not match its checksums (`corruption.rs`). After a
 //! restart of the chunkserver, it goes on from the cursor that was last saved.
 //!
+//! A pass leaves out the chunks that were created after it began, or a busy store would never end it.
+//!
 //! A strip is also compared with its checksum in the label. That finds a write that was lost together with
 //! the checksum of its block.
 //!
@@ -15,8 +17,9 @@ use crate::io::ScrubCursor;
 use crate::store::index::Extents;
 use crate::store::read::{ReadResult, parts_of};
 use common::checksum::Crc64;
+use common::erasure::STRIPS_MAX;
 use common::limits::{PIECE_BYTES_MAX, RUN_BYTES};
-use common::{ChunkHandle, Epoch, Serial, Span, Time};
+use common::{ChunkHandle, Epoch, Mutant, Serial, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -42,6 +45,8 @@ struct StripChecksum {
 pub(crate) struct Scrub {
     /// The next byte to read.
     cursor: (ChunkHandle, u32),
+    /// The newest chunk of this pass, once that has begun.
+    newest: Option<ChunkHandle>,
     steps_in_pass: u64,
     /// Chunks to read before all others, and the next byte of each.
     urgent_chunks: BTreeMap<ChunkHandle, u32>,
@@ -67,13 +72,14 @@ impl Scrub {
     }
 
     pub fn cursor(&self) -> ScrubCursor {
-        ScrubCursor { chunk: self.cursor.0, steps: self.steps_in_pass }
+        ScrubCursor { chunk: self.cursor.0, steps: self.steps_in_pass, newest: self.newest }
     }
 
     /// Continues the pass of an earlier process.
     pub fn resume(&mut self, cursor: ScrubCursor) {
         self.cursor = (cursor.chunk, 0);
         self.steps_in_pass = cursor.steps;
+        self.newest = cursor.newest;
     }
 
     /// When the next read is due, unless one is in progress.
@@ -95,6 +101,7 @@ impl Scrub {
     fn end_pass(&mut self) {
         self.passes += 1;
         self.cursor = Default::default();
+        self.newest = None;
         self.steps_in_pass = 0;
     }
 
@@ -163,7 +170,8 @@ impl Scrub {
             self.urgent_chunks.pop_first();
         }
         let (at, from) = self.cursor;
-        let handle = chunks.range(at..).next()?.handle();
+        let newest = *self.newest.get_or_insert_with(|| newest_chunk(chunks));
+        let handle = next_in_pass(at, newest, |from| Some(chunks.range(from..).next()?.handle()))?;
         Some((handle, if handle == at { from } else { 0 }))
     }
 
@@ -193,6 +201,28 @@ impl Scrub {
     }
 }
 
+/// The newest chunk of which this store has a replica or a strip.
+fn newest_chunk(chunks: &Chunks) -> ChunkHandle {
+    let last_before = |position| chunks.range(..ChunkHandle(0).strip(position)).next_back();
+    (0..=STRIPS_MAX).filter_map(last_before).map(|copy| copy.handle().chunk()).max().unwrap_or_default()
+}
+
+/// The first replica or strip from `at` on whose chunk is no newer than `newest`. The replicas come first, and
+/// then the strips of each position.
+fn next_in_pass(
+    mut at: ChunkHandle,
+    newest: ChunkHandle,
+    first_from: impl Fn(ChunkHandle) -> Option<ChunkHandle>,
+) -> Option<ChunkHandle> {
+    loop {
+        let handle = first_from(at)?;
+        if handle.chunk() <= newest || Mutant::EndlessScrub.on() {
+            return Some(handle);
+        }
+        at = ChunkHandle(0).strip(handle.position().map_or(0, |position| position + 1));
+    }
+}
+
 /// The range of the next read in a chunk.
 fn next_range(extents: &Extents, from: u32, cx: &Context) -> Option<Range<u32>> {
     if cx.store.queue.is_seeking() {
@@ -213,6 +243,16 @@ fn steps_of_pass(chunks: &Chunks, cx: &Context) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pass_reaches_the_strips_behind_new_replicas() {
+        let old = ChunkHandle(5);
+        let new = ChunkHandle(6);
+        let copies = BTreeSet::from([old, new, old.strip(0), new.strip(0), new.strip(1), old.strip(3)]);
+        let next = |at| next_in_pass(at, old, |from| copies.range(from..).next().copied());
+        let pass = std::iter::successors(next(ChunkHandle(0)), |read| next(ChunkHandle(read.0 + 1)));
+        assert_eq!(pass.collect::<Vec<_>>(), [old, old.strip(0), old.strip(3)]);
+    }
 
     #[test]
     fn progress_counts_the_steps_of_the_present_pass() {

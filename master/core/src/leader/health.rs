@@ -715,7 +715,7 @@ impl<'a> HealthCheck<'a> {
         let limit = |period_ms: u64| (period_ms / 2).saturating_add(period_ms).max(SCRUB_LATE_MIN_MS);
         let late = view.scrubs.iter().filter(|(_, (ms, period_ms))| *ms >= limit(*period_ms));
         let items = self.with_store_names(late.map(|(id, (ms, _))| (*id, *ms)));
-        let remedy = "These stores have not checked all their data in time. Look whether the disk is overloaded, or the chunkserver is often restarted: then the check begins again.";
+        let remedy = "These stores have not checked all their data in time. Look whether the disk is overloaded, or the chunkserver was down for long.";
         problem_of(ProblemCode::ScrubLate, Severity::Warning, items, remedy)
     }
 

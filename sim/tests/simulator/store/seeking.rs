@@ -59,13 +59,16 @@ fn local_clients_are_sent_to_the_queue() {
 fn the_scrub_resumes_at_its_cursor_and_reads_runs_past_the_cache() {
     let mut one = seeking();
     one.write(2, None, &bytes(2, MIB));
-    one.step(Input::ResumeScrub(ScrubCursor { chunk: ChunkHandle(2), steps: 5 }));
+    one.step(Input::ResumeScrub(ScrubCursor { chunk: ChunkHandle(2), steps: 5, newest: None }));
     one.now = one.now + Span::from_ms(1000);
     one.step(Input::Wake);
 
     let offset = u64::from(one.node.blocks_of(ChunkHandle(2))[0].block) * 4096;
     assert!(one.asks.iter().any(|op| op.kind == DiskKind::ReadDirect { offset, len: MIB as u32 }));
-    assert_eq!(one.node.stats().scrub_cursor, ScrubCursor { chunk: ChunkHandle(2), steps: 9 });
+    assert_eq!(
+        one.node.stats().scrub_cursor,
+        ScrubCursor { chunk: ChunkHandle(2), steps: 9, newest: Some(ChunkHandle(2)) }
+    );
 }
 
 /// The answer of a primary with this data to a request of a copy.
