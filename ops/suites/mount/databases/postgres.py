@@ -60,6 +60,19 @@ def as_user(program: str, *args: str | Path) -> list[str | Path]:
     return ["setpriv", *user, "--pdeathsig", "QUIT", programs() / program, *args]
 
 
+def transfer(number: int, rng: Random) -> str:
+    """A whole transaction. The lock of the table prevents deadlocks between sessions."""
+    amount, step = rng.randrange(1, 100), ACCOUNTS // SPREAD
+    source, target = rng.sample(range(step), 2)
+    return (
+        "begin; lock table transfers in exclusive mode;"
+        f"update accounts set balance = balance - {amount} where id % {step} = {source};"
+        f"insert into transfers select {number}, at + {source}, at + {target}, {amount}"
+        f"    from generate_series(0, {ACCOUNTS - 1}, {step}) at;"
+        f"update accounts set balance = balance + {amount} where id % {step} = {target}; commit"
+    )
+
+
 class Session:
     """A connection that stays open between transactions, as in a pool. It ends with its first error."""
 
@@ -91,12 +104,12 @@ class Session:
 class Postgres:
     def __init__(self, mount: Path, home: Path, rng: Random) -> None:
         self.name, self.ledger = "postgresql", Ledger()
-        self._data, self._local, self._log = mount / "postgresql", home / "postgresql", home / "postgresql.log"
+        self._data, self._local, self.log = mount / "postgresql", home / "postgresql", home / "postgresql.log"
         self._rng, self._numbers = rng, itertools.count(1)
         self._server: subprocess.Popen[bytes] | None = None
         self._sessions: list[Session] = []
 
-    def _psql(self, *args: str) -> list[str | Path]:
+    def psql(self, *args: str) -> list[str | Path]:
         return as_user("psql", "--host", self._local, "--no-psqlrc", "-Atq", "--set", "ON_ERROR_STOP=1", *args)
 
     def _run(self, command: list[str | Path], text: str = "") -> "subprocess.CompletedProcess[str]":
@@ -106,7 +119,7 @@ class Postgres:
 
     def _require(self, command: list[str | Path], text: str = "") -> str:
         done = self._run(command, text)
-        expect(done.returncode == 0, f"postgresql fails, see {self._log}: {done.stdout[:500]}{done.stderr[:500]}")
+        expect(done.returncode == 0, f"postgresql fails, see {self.log}: {done.stdout[:500]}{done.stderr[:500]}")
         return done.stdout
 
     def start(self) -> None:
@@ -127,7 +140,7 @@ class Postgres:
         def answers() -> bool:
             if not self._server or self._server.poll() is not None:
                 settings = [f"--{setting}" for setting in SETTINGS]
-                with self._log.open("ab") as log:
+                with self.log.open("ab") as log:
                     command = as_user("postgres", "-D", self._data, "-k", self._local, *settings)
                     self._server = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/")
             if self._run(as_user("pg_isready", "--host", self._local)).returncode == 0:
@@ -135,23 +148,15 @@ class Postgres:
             time.sleep(0.2)
             return False
 
-        until(f"PostgreSQL, see {self._log}", answers, 4 * PATIENCE)
+        until(f"PostgreSQL, see {self.log}", answers, 4 * PATIENCE)
 
     def _begin(self) -> None:
         while len(self._sessions) < SESSIONS:
-            self._sessions.append(Session(self._psql(), self._log))
+            self._sessions.append(Session(self.psql(), self.log))
         if idle := [session for session in self._sessions if session.number is None]:
-            number, amount, step = next(self._numbers), self._rng.randrange(1, 100), ACCOUNTS // SPREAD
-            source, target = self._rng.sample(range(step), 2)
-            # The lock of the table prevents deadlocks between the sessions.
-            self._rng.choice(idle).begin(
-                number,
-                "begin; lock table transfers in exclusive mode;"
-                f"update accounts set balance = balance - {amount} where id % {step} = {source};"
-                f"insert into transfers select {number}, at + {source}, at + {target}, {amount}"
-                f"    from generate_series(0, {ACCOUNTS - 1}, {step}) at;"
-                f"update accounts set balance = balance + {amount} where id % {step} = {target}; commit",
-            )
+            number = next(self._numbers)
+            sql = transfer(number, self._rng)
+            self._rng.choice(idle).begin(number, sql)
 
     def _collect(self) -> None:
         for session in list(self._sessions):
@@ -169,11 +174,11 @@ class Postgres:
         self._collect()
         # The checkpoint is often the first to touch the files after a crash. It fails if it learns of a loss.
         if self._rng.random() < 0.7:
-            self._run(self._psql("--command", "checkpoint"))
+            self._run(self.psql("--command", "checkpoint"))
         goal, end = self.ledger.commits + self._rng.randint(1, 3), time.monotonic() + 4 * PATIENCE
         failures = 0
         while self.ledger.commits < goal:
-            expect(time.monotonic() < end, f"postgresql commits nothing any more, see {self._log}")
+            expect(time.monotonic() < end, f"postgresql commits nothing any more, see {self.log}")
             commits = self.ledger.commits
             self._begin()
             self._collect()
@@ -197,16 +202,16 @@ class Postgres:
     def check(self) -> None:
         self._collect()
         # The checkpoint leaves no log that could repair damage, and the restart no buffer that could hide it.
-        self._run(self._psql("--command", "checkpoint"))
+        self._run(self.psql("--command", "checkpoint"))
         self._restart()
         self._require(as_user("pg_amcheck", "--host", self._local, "--heapallindexed", "--schema=public", USER))
-        rows = self._require(self._psql("--command", "select number, count(*) from transfers group by 1")).split()
+        rows = self._require(self.psql("--command", "select number, count(*) from transfers group by 1")).split()
         counts = {int(number): int(count) for number, count in (row.split("|") for row in rows)}
         self.ledger.check(self.name, list(counts))
         expect(set(counts.values()) <= {SPREAD}, "postgresql has only a part of a commit")
-        accounts = int(self._require(self._psql("--command", "select count(*) from accounts")))
+        accounts = int(self._require(self.psql("--command", "select count(*) from accounts")))
         expect(accounts == ACCOUNTS, f"postgresql has {accounts} accounts instead of {ACCOUNTS}")
-        wrong = int(self._require(self._psql("--command", WRONG_BALANCES)))
+        wrong = int(self._require(self.psql("--command", WRONG_BALANCES)))
         expect(wrong == 0, f"postgresql has {wrong} accounts that differ from their transfers")
 
     def _end_sessions(self) -> None:
