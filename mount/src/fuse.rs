@@ -15,7 +15,7 @@ pub(crate) mod settings;
 pub(crate) mod xattrs;
 
 use crate::Options;
-use crate::handles::new_handle;
+use crate::handles::{is_writer, new_handle};
 use crate::kernel::attr::{KernelAttr, exact_nanos, kind_of};
 use crate::kernel::callers::Callers;
 use crate::kernel::connection::request_id;
@@ -477,6 +477,9 @@ impl Filesystem for Dispatcher {
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
         let Some((call, reply)) = self.admit(req, Op::Flush, reply) else { return };
         let id = self.view.file_id(ino);
+        if is_writer(fh) {
+            self.mount.calls().on_writer_closing(id, call.caller);
+        }
         let Some(rest) = self.mount.close_descriptor(id, fh, owner.0) else { return reply.ok() };
         let closed = call.caller.run_close(self.mount.clone().close_keeping_error(id, fh, call.caller, rest));
         call.answer(reply, closed, |reply, _, ()| reply.ok());

@@ -108,6 +108,14 @@ impl CallingProcess {
         Some(Time(ProcessStat::parse(&self.read_proc("stat")?)?.start_ticks * TICK_NS))
     }
 
+    /// Whether a thread that waits for a `close` is exiting because of a signal. This never blocks: `stat` is
+    /// read only if the thread has freed its memory, and so is not in `exec`.
+    pub fn dies_by_signal(self) -> bool {
+        let flags = || Some(ProcessStat::parse(&self.read_proc("stat")?)?.flags);
+        self.read_proc("statm").is_some_and(|sizes| sizes.starts_with("0 "))
+            && flags().is_some_and(|flags| flags & procfs::IS_KILLED != 0)
+    }
+
     /// Whether the thread has a capability for the files of `owner`; `false` if that is unknown.
     pub async fn has_capability(self, wanted: Capability, owner: u32) -> bool {
         let may = client::task::spawn_blocking(move || {

@@ -1,5 +1,9 @@
 //! Parses the state of a process from its files in `/proc`.
 
+/// Flags of a process in `/proc/PID/stat`: `PF_FORKNOEXEC` and `PF_SIGNALED`.
+pub const IS_FORKED: u64 = 0x40;
+pub const IS_KILLED: u64 = 0x400;
+
 /// The fields of `/proc/PID/stat` that the mount uses.
 pub struct ProcessStat {
     pub name: String,

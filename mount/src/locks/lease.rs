@@ -7,6 +7,7 @@ use common::limits::{DRIFT_PERCENT, LOCK_LEASE_MS};
 use common::{ClientId, Span, Time};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 /// How long claims last after a renewal, by the clock of this machine.
 const LEASE_SPAN: Span = Span::from_ms(LOCK_LEASE_MS * (100 - DRIFT_PERCENT) / 100);
@@ -49,6 +50,8 @@ pub(super) enum LeaseStep {
 pub(super) struct Lease {
     holder: ClientId,
     standing: Standing,
+    /// When this worker last saw the lease renewed.
+    renewed_at: Option<Time>,
     /// Whether the mount writes under ids that a fence of `holder` would not stop.
     has_foreign_writer: bool,
     tenure: Tenure,
@@ -69,7 +72,14 @@ impl Lease {
 
     pub fn inherit(record: Record, holder: ClientId, until: Time) -> Lease {
         let standing = Standing::HeldUntil(until);
-        Lease { holder, standing, has_foreign_writer: false, tenure: Tenure::default(), record }
+        Lease {
+            holder,
+            standing,
+            renewed_at: None,
+            has_foreign_writer: false,
+            tenure: Tenure::default(),
+            record,
+        }
     }
 
     pub fn holder(&self) -> ClientId {
@@ -88,6 +98,10 @@ impl Lease {
         matches!(self.standing, Standing::HeldUntil(until) if now >= until)
     }
 
+    pub fn time_since_renewal(&self, now: Time) -> Duration {
+        Duration::from_nanos(self.renewed_at.map_or(0, |at| now.since(at).0))
+    }
+
     pub fn next_step(&self, now: Time) -> LeaseStep {
         match self.standing {
             Standing::HeldUntil(until) => LeaseStep::Renew(until.since(now)),
@@ -104,6 +118,7 @@ impl Lease {
             Standing::Lapsed => return,
         };
         self.standing = Standing::HeldUntil(until);
+        self.renewed_at = Some(requested_at);
         self.record.set_word(2, until.0);
     }
 

@@ -65,7 +65,7 @@ impl Locks {
             self.table.lose_lease(holder);
             return Ok(holder);
         };
-        self.table.on_reclaimed(holder, next, &kept.into_iter().collect());
+        self.table.on_reclaimed(holder, next, &kept.into_iter().collect(), self.client.time_limit());
         Ok(next)
     }
 

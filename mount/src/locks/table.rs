@@ -7,7 +7,7 @@ use super::processes::{HolderToken, LockingProcesses};
 use crate::handles::{Handles, is_writer};
 use crate::journal::{Journal, Record};
 use crate::kernel::{CallingProcess, Errno, Outcome};
-use client::boot_time;
+use client::{Unsaved, boot_time};
 use common::fence::WriterIds;
 use common::limits::CLAIM_RANGES_MAX;
 use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Time};
@@ -81,6 +81,8 @@ struct FileLocks {
     /// Must be held to change the claim.
     claim_mutex: Arc<tokio::sync::Mutex<()>>,
     used_at: Instant,
+    /// The process that has locked last, whose data may still be unsent.
+    last_locker: Option<u32>,
     tenure: Tenure,
     /// Shows the next worker that this file may have a claim.
     _record: Record,
@@ -133,9 +135,16 @@ impl FileLocks {
             is_unconfirmed: false,
             claim_mutex: Arc::default(),
             used_at: Instant::now(),
+            last_locker: None,
             tenure: Tenure::default(),
             _record: record,
         }
+    }
+
+    fn set_unconfirmed(&mut self) {
+        self.claimed.add(LockRange::ALL);
+        self.has_wide_claim = true;
+        self.is_unconfirmed = true;
     }
 
     fn may_grant(&self, range: &LockRange) -> bool {
@@ -190,6 +199,24 @@ impl LockState {
         both_lock_kinds(file).into_iter().filter_map(|of| self.files.get(&of)).filter(|file| file.was_claimed)
     }
 
+    /// The claims of `kept` that no process shares with a lost lock. That lock may stand for their files, which its
+    /// next holder has then changed.
+    fn untainted(&self, mut kept: HashSet<Lockable>) -> HashSet<Lockable> {
+        let holders = |target| self.files[target].owners.values().map(|held| held.pid);
+        let mut locked_by = HashMap::<u32, Vec<&Lockable>>::new();
+        for (target, file) in &self.files {
+            holders(target)
+                .chain(file.last_locker)
+                .for_each(|pid| locked_by.entry(pid).or_default().push(target));
+        }
+        let mut lost: Vec<&Lockable> = self.files.keys().filter(|target| !kept.contains(target)).collect();
+        while let Some(target) = lost.pop() {
+            let others = holders(target).filter_map(|pid| locked_by.remove(&pid)).flatten();
+            lost.extend(others.filter(|other| kept.remove(other)));
+        }
+        kept
+    }
+
     fn lose_lease(&mut self, journal: &Arc<Journal>, handles: &Handles) {
         self.lease.take().inspect(|lease| lease.tenure().lose());
         self.lose_claims_except(&HashSet::new(), journal, handles);
@@ -202,7 +229,7 @@ impl LockState {
         {
             file.tenure.lose();
             if !file.owners.is_empty() {
-                tracing::error!(file = %target.file, "file locks are lost: another machine has locked the file while the masters did not hear from this mount, or the mount was evicted");
+                tracing::error!(file = %target.file, "file locks are lost: another machine has taken one during an outage, the outage was longer than --wait, or this mount was evicted");
                 // A program can write through another descriptor than the one with the lock.
                 let has_lock = |handle| file.owners.values().any(|held| held.ranges.contains_key(&handle));
                 handles
@@ -236,6 +263,7 @@ impl LockState {
             return LockAttempt::Unclaimed;
         }
 
+        file.last_locker = Some(request.pid);
         file.was_locked_for_writing |= request.range.exclusive;
         let claim = file.tenure.clone();
         let process = self.processes.on_locked(request.pid, request.target.file, &claim);
@@ -439,10 +467,7 @@ impl LockTable {
     pub(super) fn set_unconfirmed(&self, target: Lockable) {
         let mut state = self.state();
         if state.lease.is_some() {
-            let file = state.file(&self.journal, target);
-            file.claimed.add(LockRange::ALL);
-            file.has_wide_claim = true;
-            file.is_unconfirmed = true;
+            state.file(&self.journal, target).set_unconfirmed();
         }
     }
 
@@ -550,11 +575,26 @@ impl LockTable {
     }
 
     /// The masters have said that the lease goes on under the id `next`, with the claims `kept`.
-    pub(super) fn on_reclaimed(&self, holder: ClientId, next: ClientId, kept: &HashSet<Lockable>) {
+    /// Writes are given up after `write_limit`, and a lock must not come back without them.
+    pub(super) fn on_reclaimed(
+        &self,
+        holder: ClientId,
+        next: ClientId,
+        kept: &HashSet<Lockable>,
+        write_limit: Duration,
+    ) {
         let mut state = self.state();
         let Some(lease) = state.lease_of(holder) else { return };
+        let is_late = lease.time_since_renewal(boot_time()) >= write_limit;
+        let may_lack_data = |target: &Lockable| {
+            let file = self.handles.get(target.file).filter(|_| is_late);
+            file.is_some_and(|file| file.unsaved(file.known_errors()) == Unsaved::Data)
+        };
         if lease.reclaim(&self.journal, next) {
-            state.lose_claims_except(kept, &self.journal, &self.handles);
+            let usable =
+                state.untainted(kept.iter().copied().filter(|target| !may_lack_data(target)).collect());
+            state.lose_claims_except(&usable, &self.journal, &self.handles);
+            kept.difference(&usable).for_each(|target| state.file(&self.journal, *target).set_unconfirmed());
         } else {
             state.lose_lease(&self.journal, &self.handles);
         }

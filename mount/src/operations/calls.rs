@@ -70,6 +70,16 @@ impl Calls<'_> {
         self.unfinished.concern(id) || self.locks.suspension_of([id].into_iter()).is_some()
     }
 
+    /// Call this first when a writer closes a file. If it was killed before the mount took its last write from
+    /// the queue, the kernel has dropped that request, but keeps its bytes in the page cache.
+    pub fn on_writer_closing(&self, id: FileId, caller: CallingProcess) {
+        if self.view.has_pages_from(id, 0) && caller.dies_by_signal() {
+            let mut write = Call::new(caller, Effect::BegunChange);
+            write.add_inode(id);
+            adopt(self.view.clone(), self.unfinished, &write, Box::pin(async {}));
+        }
+    }
+
     /// Runs an operation when nothing makes its inodes wait any more. If the program is killed, this returns
     /// `EINTR` at once, and `cleanup` gets the result.
     pub fn run<T: Send + 'static, F, C>(

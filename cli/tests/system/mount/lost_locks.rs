@@ -12,9 +12,10 @@ use common::{ClientId, Code, LockRange};
 use futures::poll;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -127,7 +128,11 @@ fn a_silent_mount_gets_back_the_locks_and_writes_that_nobody_has_taken() {
         .for_each(|name| fs::write(m.at(name), "old").unwrap());
     let files = [(&sleeps, "kept"), (&sleeps, "taken"), (&sleeps, "tested"), (&evicted, "evicted")];
     let files = files.map(|(mount, name)| open(&mount.point.join(name)));
-    files.iter().for_each(|file| file.lock().unwrap());
+    // Other processes take these locks, since one that loses a lock loses all its others.
+    for file in [&files[0], &files[2]] {
+        assert!(Command::new("flock").arg("0").stdin(file.try_clone().unwrap()).status().unwrap().success());
+    }
+    files[1].lock().and_then(|()| files[3].lock()).unwrap();
     let rival = open(&m.at("taken"));
     let locks = m.runtime.block_on(m.client.locks()).unwrap();
     let claim_of = |path: &[u8]| locks.iter().find(|item| item.path.as_deref() == Some(path)).unwrap();
@@ -367,6 +372,39 @@ fn a_refused_write_does_not_stay_in_the_page_cache() {
     assert!(is_eio(file.write_at(&[b'N'; 8192], 4096)));
     drop(file);
     assert!(fs::read(m.at("f")).unwrap() == old);
+}
+
+#[test]
+fn a_killed_write_that_never_reaches_the_mount_does_not_stay_in_the_page_cache() {
+    if !require(&[Need::Fuse, Need::Program("python3")]) {
+        return;
+    }
+    let m = small_cluster(&[]);
+    fs::write(m.at("f"), "old").unwrap();
+    let file = open(&m.at("f"));
+    // The first write has the kernel ask what it needs to know, so that the second one is its next request.
+    let script = "import os; os.pread(1, 3, 0); os.pwrite(1, b'o', 0); os.write(2, b'.'); input(); os.pwrite(1, b'new', 0)";
+    let mut writer = Command::new("python3");
+    writer
+        .args(["-c", script])
+        .stdin(Stdio::piped())
+        .stdout(file.try_clone().unwrap())
+        .stderr(Stdio::piped());
+    let mut writer = writer.spawn().unwrap();
+    writer.stderr.take().unwrap().read_exact(&mut [0]).unwrap();
+
+    let stopped = Paused::new(Some(worker_of(&m.process)));
+    writer.stdin.take().unwrap().write_all(b"\n").unwrap();
+    let proc_file = |name| fs::read_to_string(format!("/proc/{}/{name}", writer.id())).unwrap();
+    until("the write does not wait", || proc_file("wchan").starts_with("request_wait"));
+    kill_process(Pid::from_child(&writer), Signal::KILL).unwrap();
+    until("the writer does not exit", || proc_file("statm").starts_with("0 "));
+    drop(stopped);
+    writer.wait().unwrap();
+
+    let mut seen = [0; 3];
+    file.read_exact_at(&mut seen, 0).unwrap();
+    assert_eq!(&seen, b"old");
 }
 
 #[test]

@@ -294,6 +294,7 @@ async fn a_write_does_not_outlive_its_lock() {
         if looks.fetch_add(1, Ordering::Relaxed) > 0 {
             held.upgrade().unwrap().abandon();
         }
+        None
     });
     fake.0.lock().unwrap().unanswered = 1;
     file.write(100, b"late").await.unwrap();

@@ -2,12 +2,9 @@
 //! never sees its write error. The other processes would then read old data, and build on it.
 
 use crate::kernel::CallingProcess;
-use crate::kernel::procfs::{self, ProcessStat};
+use crate::kernel::procfs::{self, IS_FORKED, IS_KILLED, ProcessStat};
 use std::time::Duration;
 
-/// Flags of a process in `/proc/PID/stat`: `PF_FORKNOEXEC` and `PF_SIGNALED`.
-const IS_FORKED: u64 = 0x40;
-const IS_KILLED: u64 = 0x400;
 /// Timeout for reading `/proc`, which can itself block on this mount.
 const PROC_READ_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -74,7 +74,7 @@ fn suspended_claims_grant_nothing_and_come_back_unless_they_were_taken() {
     assert!(!is_granted() && !is_lost(&locks, 10), "a late renewal revives nothing");
     assert_eq!(locks.next_lease_step(ClientId(1)), Some(LeaseStep::Reclaim));
 
-    locks.on_reclaimed(ClientId(1), ClientId(2), &[OTHER].into());
+    locks.on_reclaimed(ClientId(1), ClientId(2), &[OTHER].into(), Duration::MAX);
     assert!(is_lost(&locks, 10) && !is_lost(&locks, 20) && !is_granted());
     assert_eq!([on_file, of_process].map(|all| all.iter().any(Tenure::is_lost)), [true, false]);
     locks.renew_lease(ClientId(2), boot_time());
@@ -83,11 +83,47 @@ fn suspended_claims_grant_nothing_and_come_back_unless_they_were_taken() {
 }
 
 #[test]
+fn a_process_that_loses_a_lock_loses_its_other_claims_too() {
+    let locks = locks();
+    let [held, unlocked, shared, unrelated] =
+        [8, 9, 10, 11].map(|n| Lockable { file: FileId(n), flock: false });
+    for (target, process) in [(held, 1), (held, 2), (unlocked, 1), (shared, 2), (unrelated, 3)] {
+        locks.set_claimed(ClientId(1), target, [LockRange::ALL].into_iter().collect(), true);
+        locks.try_lock(&LockRequest { target, ..request(process, 0, 9, false) }).unwrap();
+    }
+    locks.unlock(unlocked, 1, 0, u64::MAX).unwrap();
+    run_out(&locks);
+    locks.on_reclaimed(ClientId(1), ClientId(2), &[held, unlocked, shared, unrelated].into(), Duration::MAX);
+
+    assert_eq!(
+        [held, unlocked, shared, unrelated].map(|of| locks.has_claim(of.file)),
+        [false, false, false, true]
+    );
+    let returned: HashSet<_> = locks.idle_claims(Duration::MAX).into_iter().collect();
+    assert_eq!(returned, [held, unlocked, shared].into());
+}
+
+#[tokio::test]
+async fn a_lock_does_not_come_back_if_its_data_may_have_been_given_up() {
+    for (has_failed, write_limit, expected) in
+        [(false, Duration::ZERO, false), (true, Duration::MAX, false), (true, Duration::ZERO, true)]
+    {
+        let locks = locks();
+        if has_failed {
+            locks.handles.get(FILE.file).unwrap().fails(client::Error::Unexpected("write")).await;
+        }
+        locks.on_holder_refused(ClientId(1));
+        locks.on_reclaimed(ClientId(1), ClientId(2), &[FILE].into(), write_limit);
+        assert_eq!(is_lost(&locks, 10), expected);
+    }
+}
+
+#[test]
 fn locks_are_lost_if_no_fence_would_stop_their_writes() {
     let locks = locks();
     locks.on_new_writer(WriterIds::first(9));
     assert!(locks.is_suspended());
-    locks.on_reclaimed(ClientId(1), ClientId(1), &[FILE].into());
+    locks.on_reclaimed(ClientId(1), ClientId(1), &[FILE].into(), Duration::MAX);
     assert!(is_lost(&locks, 10) && locks.holder().is_none());
 }
 

@@ -76,6 +76,8 @@ class Kills:
             # These have had the time of another pause for late changes.
             self._check_files(earlier)
             earlier = played
+            # A long run would fill the disk.
+            self._this.world.cluster.run("admin", "empty-trash")
         self._check_files(earlier)
         self._reference.kill()
         self._outsider.kill()
