@@ -228,4 +228,9 @@ features! {
     Caps = 16,
     /// The masters remember the claims of silent clients, and accept `Mutation::ReclaimLocks`.
     LapsedClaims = 16,
+    /// No quota refuses a step of a rollback.
+    RollbacksPassQuotas = 16,
+    /// What is restored resembles its original: `Mutation::Undelete` brings missing directories back as they
+    /// were, and the masters accept `SnapshotChange::InheritStamp`, `InheritHome`, and `Inherit` of any writer.
+    FaithfulRestores = 16,
 }

@@ -26,6 +26,9 @@ pub struct Step {
     pub(crate) generation: u16,
     /// Whether the change that is being applied must delete nothing for good. False between entries.
     pub(crate) keeps_history: bool,
+    /// Whether the change that is being applied is a step of a rollback, which quotas have judged as a whole.
+    /// False between entries.
+    pub(crate) passes_quotas: bool,
 }
 
 impl Step {

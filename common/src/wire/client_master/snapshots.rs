@@ -157,6 +157,16 @@ pub struct UnfinishedTransfer {
     pub is_disturbed: bool,
 }
 
+impl UnfinishedTransfer {
+    /// The goal of a rollback that keeps no snapshot of the present state.
+    pub const UNDONE_GOAL: SnapshotId = SnapshotId(0);
+
+    /// The number of the snapshot to which the directory is being rolled back, if it is.
+    pub fn rolls_back_to(&self) -> Option<u64> {
+        self.base.filter(|_| self.goal.is_none_or(|goal| goal == Self::UNDONE_GOAL))
+    }
+}
+
 /// The mirrors of a directory. Clients replace it as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct MirrorState {
@@ -225,12 +235,31 @@ pub enum SnapshotChange {
         adoption: Option<Adoption>,
         event: Option<MirrorEvent>,
     },
-    /// Gives a directory that a rollback has made the settings of its original, an inode of a snapshot: its
+    /// Gives a directory that a restore has made the settings of its original, an inode of a snapshot: its
     /// policies while it is empty, and its quota when it is filled.
     Inherit {
         from: FileId,
         is_filled: bool,
     },
+    /// Gives a put that has no data yet the policy of its original, a file of a snapshot, unless that would
+    /// take replicas from it.
+    InheritStamp {
+        file: FileId,
+        from: FileId,
+    },
+    /// Follows a further name that a restore has given to a file in the directory. That becomes the file's home
+    /// if it was the original's. Without an original, the file gets at least the replicas that it asks for.
+    InheritHome {
+        file: FileId,
+        from: Option<OriginalName>,
+    },
+}
+
+/// A file of a snapshot, and a directory of that snapshot in which it has a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct OriginalName {
+    pub file: FileId,
+    pub directory: FileId,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -236,7 +236,9 @@ fn snapshots_action(path: &[u8], change: &SnapshotChange) -> Option<AuditedActio
         SnapshotChange::DeleteByForce { snapshot } => {
             snapshot_action("SNAPSHOT_DELETED", DELETE, "by force ", path, snapshot)
         }
-        SnapshotChange::Inherit { .. } => return None,
+        SnapshotChange::Inherit { .. }
+        | SnapshotChange::InheritStamp { .. }
+        | SnapshotChange::InheritHome { .. } => return None,
         SnapshotChange::Schedule(schedule) => {
             setting_action("SNAPSHOT_SCHEDULE", "schedule of snapshots", path, Some(schedule.to_string()))
         }

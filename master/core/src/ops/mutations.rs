@@ -138,6 +138,8 @@ impl Mutations<'_> {
             }
             Mutation::Undelete { path, to } => {
                 let key = self.trees().newest_trashed(by, path)?;
+                let missing = self.trees().missing_directories(by, key, to);
+                self.namespace.restore_directories(self.step, self.storage, key.1, &missing, now)?;
                 let id = self.namespace.undelete(self.step, key, path, to, now)?;
                 Ok(MasterReply::Attr(self.lookup().attr(id)))
             }

@@ -85,7 +85,15 @@ impl Requests<'_> {
             // leader has.
             (Err(refusal), _) => MasterReply::refused(refusal.code, refusal.about),
             (Ok(()), Some(by)) => self.mutations().mutate_within(entry, mutation, by),
-            (Ok(()), None) => self.mutations().mutate(entry, mutation, None),
+            (Ok(()), None) => {
+                // A rollback shortens files before it fills them, so its steps can grow where its result does
+                // not. `check_room_to_roll_back` has judged the result.
+                let passes_quotas = self.step.has(Feature::RollbacksPassQuotas)
+                    && WriterIds::of(request.client).is_revocable()
+                    && self.history.retention().is_rolling_back(request.client);
+                let step = Step { passes_quotas, ..self.step };
+                Mutations { step, ..self.mutations() }.mutate(entry, mutation, None)
+            }
         };
         self.namespace.quota_refusals_mut().on_reply(&reply, self.step.clock_ns);
         self.journal.remember_answer(self.step, request, client, &reply);

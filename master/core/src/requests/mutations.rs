@@ -306,6 +306,9 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                     .event(event.is_some() || adoption.as_ref().is_some_and(|adoption| adoption.replaces))
                     .conflicts(|conflicts, _| conflicts.conflict_of_mirrors(path, new)),
                 SnapshotChange::Inherit { .. } => any.requires(Feature::GuardedTransfers),
+                SnapshotChange::InheritStamp { file, .. } | SnapshotChange::InheritHome { file, .. } => {
+                    any.requires(Feature::FaithfulRestores).file(*file, FileUse::Writes)
+                }
             }
         }
         // Limited clients receive no snapshots.

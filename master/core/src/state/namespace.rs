@@ -11,6 +11,7 @@ pub(crate) mod descriptions;
 pub(crate) mod files;
 pub(crate) mod ledger;
 pub(crate) mod lifecycle;
+pub(crate) mod originals;
 mod paths;
 pub(crate) mod policies;
 pub(crate) mod quota;

@@ -71,6 +71,13 @@ impl Tree {
         }
     }
 
+    /// Makes a directory the earliest of a file with several names.
+    pub fn rank_first(&mut self, id: FileId, directory: FileId) {
+        if let Some(rank) = self.rank(id, directory) {
+            self.change_extra(id, |extra| extra.links_by_dir[..=rank].rotate_right(1));
+        }
+    }
+
     fn rank(&self, id: FileId, directory: FileId) -> Option<usize> {
         self.links_by_dir(id).iter().position(|(at, _)| *at == directory)
     }

@@ -6,7 +6,7 @@ use common::wire::client_master::snapshots::*;
 use common::wire::client_master::{ExpectedKind, MasterRequest, Mutation, Policy, Quota, WriteReport};
 use common::wire::objects::{BucketRef, Condition, DeleteObjects, Deletion};
 use common::{ClusterId, Code, FileId, RequestId};
-use master_core::{Command, Reply};
+use master_core::{Command, RULES, Reply};
 
 fn id(d: &Driver, path: &str) -> FileId {
     d.state.lookup().stat(path.as_bytes()).unwrap().file
@@ -142,7 +142,7 @@ fn a_mirror_takes_no_snapshot_above_or_below_a_rollback() {
 }
 
 #[test]
-fn only_the_receiver_passes_on_settings_and_only_to_a_new_directory() {
+fn settings_are_passed_on_only_to_a_new_directory_below_that_of_the_snapshot() {
     let mut d = cluster(false);
     let policy = Policy { replication: Some(2), ..Policy::default() };
     d.mutate(Mutation::SetPolicy { path: "/in/d".into(), policy });
@@ -154,7 +154,7 @@ fn only_the_receiver_passes_on_settings_and_only_to_a_new_directory() {
         d.mutate(change);
     }
     let inherit = |path, is_filled| manage(path, SnapshotChange::Inherit { from, is_filled });
-    assert_eq!(code(&d.mutate(inherit("/in/d", false))), Some(Code::NoRight));
+    assert_eq!(code(&d.mutate(inherit("/in/old", false))), Some(Code::NoRight));
     let steps = [
         (inherit("/in/old", false), Some(Code::NoRight)),
         (inherit("/out/d", true), Some(Code::NoRight)),
@@ -165,6 +165,41 @@ fn only_the_receiver_passes_on_settings_and_only_to_a_new_directory() {
     ];
     for (seq, (step, expected)) in (1..).zip(steps) {
         assert_eq!(by_receiver(&mut d, seq, step), expected, "step {seq}");
+    }
+}
+
+#[test]
+fn no_quota_refuses_a_rollback_that_has_begun_but_it_refuses_a_stream_and_all_others() {
+    let full = Some(Code::QuotaExceeded);
+    let undone = Some(UnfinishedTransfer::UNDONE_GOAL);
+    for (rules, goal, expected) in
+        [(RULES, None, None), (RULES, undone, None), (RULES, Some(SnapshotId(9)), full), (15, None, full)]
+    {
+        let mut d = Driver::at_rules(rules);
+        d.mutate(create("/in/f", false));
+        d.mutate(Mutation::Snapshot { path: "/in".into(), name: "s".into() });
+        let snapshot = d.state.history().last_snapshot();
+        d.mutate(remove("/in/f"));
+        d.mutate(Mutation::SetQuota { path: "/in".into(), quota: Quota { entries: Some(0), bytes: None } });
+        let check = |d: &Driver| {
+            let request = MasterRequest::RoomToRollBack { snapshot, copied_bytes: 0 };
+            d.state.answer(None, request).err().map(|refusal| refusal.code)
+        };
+        assert_eq!(check(&d), full);
+
+        let transfer = Some(UnfinishedTransfer {
+            receiver: WriterIds::revocable(7).fence(),
+            base: Some(snapshot),
+            goal,
+            position: StreamPosition::default(),
+            is_disturbed: false,
+        });
+        let state = MirrorState { version: 0, mirrors: vec![], transfer };
+        let begin = manage("/in", SnapshotChange::Mirrors { state, adoption: None, event: None });
+        assert_eq!(code(&d.mutate(begin)), None);
+        assert_eq!(check(&d), expected, "a second attempt in version {rules}, {goal:?}");
+        assert_eq!(by_receiver(&mut d, 1, create("/in/f", false)), expected, "version {rules}, {goal:?}");
+        assert_eq!(code(&d.mutate(create("/in/other", false))), full);
     }
 }
 

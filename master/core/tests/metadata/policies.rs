@@ -3,6 +3,7 @@
 mod adoption;
 mod homes;
 mod model;
+mod originals;
 mod together;
 mod trash;
 

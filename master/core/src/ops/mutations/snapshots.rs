@@ -1,11 +1,11 @@
 //! Passes each `SnapshotChange` on to the owner or operation that applies it.
 
 use super::Mutations;
-use crate::Answer;
 use crate::tree::{or_not_found, require_at};
+use crate::{Answer, require_rules};
 use common::wire::client_master::MasterReply;
 use common::wire::client_master::snapshots::SnapshotChange;
-use common::{ClientId, Code};
+use common::{ClientId, Code, Feature};
 
 impl Mutations<'_> {
     pub(super) fn manage_snapshots(
@@ -52,6 +52,23 @@ impl Mutations<'_> {
                     *from,
                     *is_filled,
                 )?
+            }
+            SnapshotChange::InheritStamp { file, from } => {
+                require_rules(self.step.rules, Feature::FaithfulRestores, "the policy of an original")?;
+                self.namespace.inherit_stamp(self.storage, self.history, *file, *from)?
+            }
+            SnapshotChange::InheritHome { file, from } => {
+                require_rules(self.step.rules, Feature::FaithfulRestores, "the home of an original")?;
+                let tree = self.namespace.tree();
+                require_at(tree.parents(*file).contains(&directory), Code::NotFound, path)?;
+                match from {
+                    Some(from) => self.namespace.inherit_home(self.history, *file, directory, *from)?,
+                    None if tree.file(*file).is_some() => {
+                        let asked = tree.policy_of(directory).replication;
+                        self.chunk_ops().raise_replication(*file, asked);
+                    }
+                    None => {}
+                }
             }
         }
         Ok(MasterReply::Done)

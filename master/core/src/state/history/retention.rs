@@ -84,6 +84,14 @@ impl Retention {
         self.plans.get(&directory).map(|plan| &plan.state)
     }
 
+    /// Whether a client is the receiver of a rollback to a snapshot.
+    pub(crate) fn is_rolling_back(&self, sender: ClientId) -> bool {
+        self.receiving.iter().filter_map(|at| self.mirrors_of(*at)).any(|mirrors| {
+            is_receiver(mirrors, Some(sender))
+                && mirrors.transfer.is_some_and(|transfer| transfer.rolls_back_to().is_some())
+        })
+    }
+
     pub(crate) fn set_mirrors(&mut self, directory: FileId, state: MirrorState) {
         if state.receives() {
             self.receiving.insert(directory);

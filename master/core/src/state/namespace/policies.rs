@@ -7,7 +7,6 @@
 //! | What do new contents get? | `stamp_for_put`: the policy of the directory in their path |
 
 pub(crate) mod erasure;
-mod rollback;
 mod settings;
 
 use super::Namespace;

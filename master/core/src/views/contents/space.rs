@@ -87,7 +87,12 @@ impl Contents<'_> {
             require(!is_in_the_way, Code::ReadOnly, "it would change the copy of a mirror")?;
         }
 
-        for quota in self.namespace.quotas().keys().copied() {
+        // A rollback that has stopped may have shortened files. It can be finished or undone nevertheless.
+        let unfinished =
+            self.history.retention().mirrors_of(root).and_then(|it| it.transfer?.rolls_back_to());
+        let has_begun =
+            self.step.has(Feature::RollbacksPassQuotas) && unfinished.is_some_and(|to| to <= number);
+        for quota in self.namespace.quotas().keys().copied().filter(|_| !has_begun) {
             let stays_below =
                 self.namespace.tree().encloses(root, quota) && snapshot.tree.encloses(root, quota);
             if stays_below || self.namespace.tree().encloses(quota, root) {

@@ -257,8 +257,8 @@ impl Trees<'_> {
         crate::require(!is_nested, Code::ReadOnly, "the copy of a mirror lies above or below it")
     }
 
-    /// Checks a `SnapshotChange::Inherit`. Settings are for administrators, so a receiver can only pass
-    /// them on within its directory, and replaces none.
+    /// Checks a `SnapshotChange::Inherit`. Settings are for administrators, so a writer can only pass
+    /// them on within the directory of the snapshot, and replaces none.
     pub(crate) fn may_inherit_settings(
         self,
         sender: Option<ClientId>,
@@ -269,12 +269,13 @@ impl Trees<'_> {
         let (number, old) = from.snapshot_and_file();
         let snapshot = self.history.snapshots().get(&number).ok_or(Code::NotFound)?;
         let root = snapshot.head.root;
-        let is_allowed =
+        let is_rollback =
             self.history.retention().mirrors_of(root).is_some_and(|mirrors| is_receiver(mirrors, sender))
-                && tree.encloses(root, directory)
-                && snapshot.tree.encloses(root, old)
-                && !snapshot.tree.inodes().contains_key(&directory)
                 && !tree.encloses(root, old);
+        let is_allowed = (is_rollback || self.step.has(Feature::FaithfulRestores))
+            && tree.encloses(root, directory)
+            && snapshot.tree.encloses(root, old)
+            && !snapshot.tree.inodes().contains_key(&directory);
         require(
             is_allowed,
             Code::NoRight,

@@ -1,13 +1,14 @@
 //! The trash as a client sees it: its entries, and the paths that they had.
 
 use super::Trees;
+use crate::state::namespace::originals::{MissingDirectories, Original};
 use crate::state::namespace::trash::{TrashKey, TrashRecord};
 use crate::tree::refuse;
 use crate::{Answer, ClientScope, ROOT, page};
 use common::wire::client_master::TrashEntry;
 use common::wire::path::Route;
 use common::{Code, Feature, FileId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of separately deleted ancestors that are followed to reconstruct a path. `rm -r` on a mount
 /// deletes each directory on its own, so a deep tree has many.
@@ -123,5 +124,102 @@ impl Trees<'_> {
         let mut newest_first = self.namespace.trash().restorable((0, FileId(0))).rev();
         let newest = newest_first.find(|(key, t)| same(t) && self.may_see_trashed(by, **key, t));
         newest.map_or_else(|| refuse(Code::NotInTrash, path), |(key, _)| Ok(*key))
+    }
+
+    /// The directories that are missing above `to`, where an entry of the trash is to be restored, each with its
+    /// original. Empty if the path is invalid, and before `Feature::FaithfulRestores`.
+    pub(crate) fn missing_directories(
+        self,
+        by: Option<&ClientScope>,
+        key: TrashKey,
+        to: &[u8],
+    ) -> MissingDirectories {
+        let tree = self.namespace.tree();
+        let mut missing = MissingDirectories { below: ROOT, originals: vec![] };
+        let Ok(Route { from, mut names }) = Route::of(to) else { return missing };
+        if !self.step.has(Feature::FaithfulRestores) || !tree.inodes().contains_key(&from) {
+            return missing;
+        }
+
+        names.pop();
+        missing.below = from;
+        let mut names = &names[..];
+        while let Some(child) = names.first().and_then(|name| tree.child(missing.below, name)) {
+            missing.below = child;
+            names = &names[1..];
+        }
+        if names.is_empty() || !tree.is_directory(missing.below) || !tree.is_live(missing.below) {
+            return missing;
+        }
+
+        let deleted = self.directories_deleted_since(by, key, missing.below, names);
+        let known = self.former_ancestors(key);
+        let mut above: Option<TrashKey> = None;
+        for (depth, name) in names.iter().enumerate() {
+            // A directory has left with the tree above it, or before that.
+            let is_in_time = |at: u64| above.is_none_or(|(until, _)| at <= until);
+            let entries = deleted.iter().filter(|(of, (at, _))| *of == depth && is_in_time(*at));
+            let inner = above.and_then(|(at, directory)| Some((at, tree.child(directory, name)?)));
+            let candidates =
+                entries.map(|(_, key)| *key).chain(inner.filter(|(_, id)| tree.is_directory(*id)));
+            above = candidates.min_by_key(|(_, id)| !known.contains(id));
+            let original = match above {
+                None => Original::Unknown,
+                Some(key) if Some(key) != inner && tree.entries(key.1).next().is_none() => {
+                    Original::Empty(key)
+                }
+                Some((_, id)) => Original::InDeletedTree(id),
+            };
+            missing.originals.push((name.to_vec(), original));
+        }
+        missing
+    }
+
+    /// The directories that were deleted along a path since an entry of the trash, oldest first. Each comes
+    /// with the index of its name in `names`, which begin in the live directory `below`.
+    fn directories_deleted_since(
+        self,
+        by: Option<&ClientScope>,
+        since: TrashKey,
+        below: FileId,
+        names: &[&[u8]],
+    ) -> Vec<(usize, TrashKey)> {
+        let tree = self.namespace.tree();
+        let start = tree.path_of(below).unwrap_or_default();
+        let Ok(start) = Route::of(&start) else { return vec![] };
+        let sought: BTreeSet<&[u8]> = names.iter().copied().collect();
+        let mut known = BTreeMap::new();
+
+        let later = self.namespace.trash().restorable((since.0.saturating_sub(1), FileId(u64::MAX)));
+        let found = later.filter_map(|(key, trashed)| {
+            let is_candidate = key.1 != since.1
+                && sought.contains(Route::of(&trashed.path).ok()?.names.last()?)
+                && tree.inodes().contains_key(&key.1)
+                && tree.is_directory(key.1)
+                && self.may_see_trashed(by, *key, trashed);
+            let path = is_candidate.then(|| self.trashed_path(None, trashed, &mut known))?;
+            let route = Route::of(&path).ok().filter(|route| route.from == ROOT)?;
+            let rest = route.names.strip_prefix(&start.names[..]).filter(|rest| names.starts_with(rest))?;
+            Some((rest.len().checked_sub(1)?, *key))
+        });
+        found.collect()
+    }
+
+    /// The directories that are known to have been above an entry of the trash. A path alone can mislead, since
+    /// several directories may have had it.
+    fn former_ancestors(self, mut key: TrashKey) -> BTreeSet<FileId> {
+        let tree = self.namespace.tree();
+        let trash = self.namespace.trash();
+        let mut all = BTreeSet::new();
+        for _ in 0..DELETED_ANCESTORS_MAX {
+            let Some(route) = trash.entries().get(&key).and_then(|it| Route::of(&it.path).ok()) else {
+                break;
+            };
+            all.extend(tree.upwards(route.from));
+            let top = tree.top_ancestor(route.from);
+            let Some(at) = trash.last_trashed(top) else { break };
+            key = (at, top);
+        }
+        all
     }
 }

@@ -156,7 +156,8 @@ impl Namespace {
 
     /// Checks the quota of one directory, if it has one.
     pub(crate) fn check_quota(&self, step: Step, directory: FileId, demand: &QuotaDemand) -> Answer<()> {
-        let Some(quota) = self.quotas.get(&directory).filter(|_| !self.ledger.waives_limits()) else {
+        let is_waived = step.passes_quotas || self.ledger.waives_limits();
+        let Some(quota) = self.quotas.get(&directory).filter(|_| !is_waived) else {
             return Ok(());
         };
         let refuse = |about: String| {

@@ -72,7 +72,7 @@ impl Namespace {
         if !self.has_link_quotas(step) {
             return Ok(());
         }
-        if let Some(before) = before {
+        if let Some(before) = before.filter(|_| !step.passes_quotas) {
             self.admit_links(step, before, &files, change)?;
         }
         files.into_iter().for_each(|file| self.choose_owning_dir(file));
@@ -92,6 +92,15 @@ impl Namespace {
             if let Some(first) = self.tree.first_live_directory(file).filter(may_own) {
                 self.tree.move_usage_to(file, first);
             }
+        }
+    }
+
+    /// Makes one of a file's directories its home, as far as it then counts towards the same quotas.
+    pub(crate) fn return_home(&mut self, file: FileId, directory: FileId) {
+        let owner = self.tree.inodes()[&file].parent;
+        self.tree.rank_first(file, directory);
+        if self.live_quotas_above(owner) == self.live_quotas_above(directory) {
+            self.tree.move_usage_to(file, directory);
         }
     }
 
