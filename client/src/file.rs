@@ -9,6 +9,7 @@ pub(crate) mod in_place;
 mod known_mtime;
 pub(crate) mod open;
 pub(crate) mod reader;
+pub(crate) mod restorer;
 pub(crate) mod settled;
 pub(crate) mod tokio_file;
 pub(crate) mod whole_files;

@@ -84,7 +84,7 @@ pub use common_net::{resolver, task};
 #[doc(hidden)]
 pub use file::open::{Gathered, KnownErrors, PersistentWrites, StateVersion, Unsaved};
 #[doc(hidden)]
-pub use file::settled::SettledFile;
+pub use file::{restorer::Restorer, settled::SettledFile};
 #[doc(hidden)]
 pub use masters::call_ticket::{CallTicket, KillNotice, LockTicket, Suspension, check_ticket, with_ticket};
 #[doc(hidden)]

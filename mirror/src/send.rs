@@ -1,5 +1,6 @@
 //! Turns the masters' list of differences into records, with the data of the files.
 
+use crate::decisions::closing::Closings;
 use crate::decisions::extents::{Action, FilePlan, Part, extents_of};
 use crate::decisions::order::needed_from;
 use crate::directory::Directory;
@@ -11,7 +12,7 @@ use client::{Client, Code, SettledFile};
 use common::wire::client_master::differences::{Change, Difference, Step, TreeVersion};
 use common::wire::client_master::snapshots::{SnapshotChange, StreamPosition};
 use futures::stream::{self, BoxStream};
-use futures::{StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, future};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -100,6 +101,26 @@ impl Versions {
         directory.differences(base, TreeVersion::from(self.goal))
     }
 
+    /// The changes with which a transfer begins (`decisions::closing`). A trial from the present tree needs none.
+    async fn closings(self, directory: Directory) -> Result<BoxStream<'static, Result<Difference>>> {
+        if self.base.is_none_or(|base| base == LIVE) || self.goal.is_none() {
+            return Ok(stream::empty().boxed());
+        }
+        let mut closings = Closings::default();
+        let mut forth = self.differences(&directory);
+        while let Some(difference) = forth.try_next().await? {
+            closings.add(&difference);
+        }
+
+        let back = Versions { base: self.goal, goal: self.base }.differences(&directory);
+        let found = back.try_filter_map(move |difference| {
+            let file = difference.file;
+            let closing = closings.of(difference);
+            future::ok(closing.map(|change| Difference { change, file, is_open: false, destination: vec![] }))
+        });
+        Ok(found.boxed())
+    }
+
     /// The changes with exact lengths, but without data.
     pub fn changes(self, directory: &Directory) -> BoxStream<'static, Result<Change>> {
         let client = directory.client().clone();
@@ -151,7 +172,9 @@ impl Versions {
     ) -> Records<'static> {
         let client = directory.client().clone();
         let mut count = 0;
-        let files = map_ahead(self.differences(directory), FILES_AHEAD, move |difference| {
+        let closings = stream::once(self.closings(directory.clone())).try_flatten();
+        let all = closings.chain(self.differences(directory)).boxed();
+        let files = map_ahead(all, FILES_AHEAD, move |difference| {
             count += 1;
             self.pieces(planner, client.clone(), difference, needed_from(position, count - 1))
         });

@@ -19,7 +19,7 @@ use crate::transfer::{
     until_interrupted,
 };
 use anyhow::{Context, bail};
-use client::{Attr, Client, Copied, DirEntry, FileKind};
+use client::{Attr, Client, Copied, DirEntry, FileKind, Restorer};
 use common::{Code, FileId};
 use hard_links::HardLinks;
 use indicatif::ProgressBar;
@@ -68,6 +68,8 @@ struct Copier {
     /// Each running copy yields its source's id and the amount copied (`None` if already up to date).
     in_flight: ParallelFiles<(FileId, Option<Copied>)>,
     hard_links: HardLinks,
+    /// Set for `snapshot restore`.
+    restoration: Option<restore::Restoration>,
     expiry: ExpiryWarning,
     /// The copied directories, with the original attributes that `finish` applies.
     directories: Vec<(Vec<u8>, Attr)>,
@@ -86,6 +88,7 @@ impl Copier {
             preserve: keep,
             in_flight: ParallelFiles::new(),
             hard_links: HardLinks::default(),
+            restoration: None,
             expiry: ExpiryWarning::default(),
             directories: vec![],
             began: Instant::now(),
@@ -143,9 +146,13 @@ impl Copier {
         let client = self.client.clone();
         let options = self.options;
         let mut left = vec![(from, to)];
+        let mut linked = vec![];
         while let Some((from, to)) = left.pop() {
-            let begun = self.failures.ok_or_print(begin_directory(&client, &from, &to, options).await)?;
-            let Some((attr, entries, is_new)) = begun else { continue };
+            let begun = match &mut self.restoration {
+                Some(restoration) => restoration.begin_directory(&client, &from, &to, options).await,
+                None => begin_directory(&client, &from, &to, options).await,
+            };
+            let Some((attr, entries, is_new)) = self.failures.ok_or_print(begun)? else { continue };
             if is_new {
                 self.expiry.on_new_directory(&to);
             }
@@ -163,11 +170,19 @@ impl Copier {
                     FileKind::Symlink => present.has_link(&name, target),
                     _ => false,
                 };
-                self.begin_file(from, known.attr, to, is_present).await?;
+                if self.restoration.is_some() && known.attr.links > 1 {
+                    linked.push((from, known.attr, to));
+                } else {
+                    self.begin_file(from, known.attr, to, is_present).await?;
+                }
             }
             if is_new || self.preserve != Preserve::ModeAndTime {
                 self.directories.push((to, attr));
             }
+        }
+        // Restored data also appears under the other names of its file, so all directories must be guarded first.
+        for (from, attr, to) in linked {
+            self.begin_file(from, attr, to, false).await?;
         }
         Ok(())
     }
@@ -183,6 +198,9 @@ impl Copier {
         if attr.kind == FileKind::File && !is_present {
             self.expiry.check_file(&self.client, &to, attr.length, attr.mtime_ns).await;
         }
+        if let Some(restoration) = self.restoration.as_mut().filter(|_| attr.links > 1) {
+            restoration.add_link(&from, &to);
+        }
         if self.preserve != Preserve::ModeAndTime && self.hard_links.defer_if_seen(&attr, &to) {
             return Ok(());
         }
@@ -196,11 +214,12 @@ impl Copier {
         }
         let client = self.client.clone();
         let keep = self.preserve;
+        let restorer = self.restoration.as_ref().map(restore::Restoration::restorer);
         self.in_flight.spawn(attr.length, async move {
             if keep == Preserve::ForRestore && !restore::prepare_target(&client, &attr, &to).await? {
                 return Ok((attr.file, None));
             }
-            let copied = copy_file(&client, &from, &attr, &to).await?;
+            let copied = copy_file(&client, restorer.as_ref(), &from, &attr, &to).await?;
             if keep != Preserve::ModeAndTime {
                 attributes::preserve(&client, &attr, &to).await?;
             }
@@ -236,6 +255,9 @@ impl Copier {
                 Some(false) => self.skipped += 1,
                 None => {}
             }
+        }
+        if let Some(restoration) = self.restoration.take() {
+            restoration.finish(&mut self.failures).await?;
         }
         while let Some((dir, attr)) = self.directories.pop() {
             let done = match self.preserve {
@@ -276,18 +298,29 @@ async fn check_quota(client: &Client, from: &[u8], to: &[u8]) -> anyhow::Result<
         .await
 }
 
-async fn copy_file(client: &Client, from: &[u8], attr: &Attr, to: &[u8]) -> anyhow::Result<Copied> {
+async fn copy_file(
+    client: &Client,
+    restorer: Option<&Restorer>,
+    from: &[u8],
+    attr: &Attr,
+    to: &[u8],
+) -> anyhow::Result<Copied> {
     match attr.kind {
         FileKind::File => {
             let began = Instant::now();
-            let copied = with_parent_hint(client, to, client.copy(attr, to).await).await;
+            let copied = match restorer {
+                Some(restorer) => restorer.copy(attr, to).await,
+                None => client.copy(attr, to).await,
+            };
+            let copied = with_parent_hint(client, to, copied).await;
             let copied = copied.with_context(|| format!("copy {}", printable(from)))?;
             check_length(client, attr, copied.bytes, began).await.with_context(|| printable(from))?;
             return Ok(copied);
         }
         FileKind::Symlink => client.symlink(to, &attr.target).await.with_context(|| printable(to))?,
         kind => {
-            let mode = copied_mode(attr.mode, false);
+            let mode =
+                if restorer.is_some() { Restorer::PRIVATE_FILE } else { copied_mode(attr.mode, false) };
             let make = || client.make_special(to.into(), kind, attr.device, mode, client.owner());
             create_or_replace(client, to, make).await?;
         }

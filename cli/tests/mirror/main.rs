@@ -4,6 +4,7 @@
 mod backups;
 mod changes;
 mod listing;
+mod restores;
 mod roles;
 mod rounds;
 mod streams;

@@ -9,7 +9,7 @@ use common::wire::client_master::differences::{Difference, DifferenceQuery, Inod
 use common::wire::client_master::snapshots::{
     DirectorySchedule, DirectorySnapshots, MirrorStatus, SnapshotChange,
 };
-use common::wire::client_master::{MasterRequest, Mutation};
+use common::wire::client_master::{ACL_XATTRS, MasterRequest, Mutation};
 use common::wire::encoded_len;
 use common::wire::path::inode_path;
 use common::{ClientId, Code, Feature, FileId};
@@ -67,6 +67,10 @@ impl Client {
     /// Replaces all attributes of an inode. The writes to it must have been reported.
     #[doc(hidden)]
     pub async fn restore_attributes(&self, path: &[u8], mut attributes: InodeAttributes) -> Result<()> {
+        // The mode must not arrive before its access control list, without which it can let more users in.
+        if let Some(at) = attributes.xattrs.iter().position(|(name, _)| name == ACL_XATTRS[0]) {
+            attributes.xattrs.swap(0, at);
+        }
         let mut rest = std::mem::take(&mut attributes.xattrs).into_iter();
         let mut adds_xattrs = false;
         while !adds_xattrs || rest.len() > 0 {

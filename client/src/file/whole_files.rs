@@ -93,23 +93,29 @@ impl Client {
     /// Copies a file to another path, and replaces the contents of a file there. `attr` comes from an earlier
     /// lookup, but the data is the current one. Large chunks are copied by reference.
     pub async fn copy(&self, attr: &Attr, to: &[u8]) -> Result<Copied> {
-        let layout = Arc::new(self.layout(attr.file).await?);
         let mut writer = self.put(to);
-        let mut copied = Copied::default();
-        for chunk in layout.chunks() {
-            if may_clone(chunk) && writer.clone_chunk(chunk, layout.snapshot()).await? {
-                copied.by_reference += chunk.length;
-            } else {
-                self.copy_bytes(&layout, chunk, &mut writer).await?;
-            }
-            copied.bytes += chunk.length;
-        }
-        self.confirm_reads(attr.file).await?;
+        let copied = self.copy_into(attr, &mut writer).await?;
         // Clear setuid and setgid: another user's program must not run with the copier's rights.
         let owner = self.owner();
         let is_own = (attr.uid, attr.gid) == (owner.uid, owner.gid);
         let mode = if is_own { attr.mode } else { attr.mode & !SET_ID_BITS };
         writer.finish(mode, attr.mtime_ns, false).await?;
+        Ok(copied)
+    }
+
+    /// Gives a put the data of a file.
+    pub(super) async fn copy_into(&self, attr: &Attr, writer: &mut FileWriter) -> Result<Copied> {
+        let layout = Arc::new(self.layout(attr.file).await?);
+        let mut copied = Copied::default();
+        for chunk in layout.chunks() {
+            if may_clone(chunk) && writer.clone_chunk(chunk, layout.snapshot()).await? {
+                copied.by_reference += chunk.length;
+            } else {
+                self.copy_bytes(&layout, chunk, writer).await?;
+            }
+            copied.bytes += chunk.length;
+        }
+        self.confirm_reads(attr.file).await?;
         Ok(copied)
     }
 

@@ -103,7 +103,7 @@ impl FileWriter {
     }
 
     /// Returns the file's id. The first call creates the file, with its first chunk if `has_bytes`.
-    async fn file(&mut self, has_bytes: bool) -> Result<FileId> {
+    pub(super) async fn file(&mut self, has_bytes: bool) -> Result<FileId> {
         if let Some(file) = self.file {
             return Ok(file);
         }
@@ -346,7 +346,12 @@ impl FileWriter {
 
     /// Waits until all data is durable, and gives the file its name. If there is a file with this name, its
     /// contents are replaced: its owner, mode, attributes and other names stay.
-    pub async fn finish(mut self, mode: u32, mtime_ns: i64, parents: bool) -> Result<Attr> {
+    pub async fn finish(self, mode: u32, mtime_ns: i64, parents: bool) -> Result<Attr> {
+        self.publish(mode | KEEP_ATTRIBUTES, mtime_ns, parents).await
+    }
+
+    /// Like `finish`, but a file with this name passes nothing on unless `mode` has `KEEP_ATTRIBUTES`.
+    pub(super) async fn publish(mut self, mode: u32, mtime_ns: i64, parents: bool) -> Result<Attr> {
         self.expected_length = None;
         self.drain().await?;
 
@@ -354,7 +359,6 @@ impl FileWriter {
         let file = self.file(false).await?;
         let path = self.path.clone();
         let owner = self.client.inner.config.owner;
-        let mode = mode | KEEP_ATTRIBUTES;
         let mutation = Mutation::Publish { file, path, length, mode, owner, mtime_ns, parents };
 
         // Do not delete the data on drop: an unanswered request may have named the file, and a delayed

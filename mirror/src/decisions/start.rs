@@ -4,7 +4,7 @@ use crate::error::{Error, Result, refused, require};
 use crate::record::{Header, ResumePoint, shown};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::client_master::snapshots::{
-    DirectorySnapshots, MirrorRole, SiteId, SnapshotDetails, SnapshotId, StreamPosition,
+    DirectorySnapshots, MirrorRole, SiteId, SnapshotDetails, SnapshotId, StreamPosition, UnfinishedTransfer,
     is_snapshot_of_mirror,
 };
 
@@ -19,7 +19,7 @@ const DIVERGED_MAX: usize = 16;
 /// The snapshot of the state from which a rollback begins, if that is not kept.
 pub const UNDONE_SNAPSHOT: &[u8] = b"mirror-00000000-undone";
 /// The goal of a transfer that is being undone, while nobody but receivers has written. No snapshot has it.
-pub const UNDONE_GOAL: SnapshotId = SnapshotId(0);
+pub const UNDONE_GOAL: SnapshotId = UnfinishedTransfer::UNDONE_GOAL;
 
 /// Whether a rollback keeps the present state in a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -176,7 +176,7 @@ impl Receiver {
         tracing::debug!(snapshot = shown(&header.goal_name), ?resumed, "applying the stream");
         let save = async |position| self.advance(|transfer| transfer.position = position).await;
         let reuses_files = resumed.is_some() && self.directory.is_guarded().await?;
-        let target = Target::new(&self.directory, digest(&header.goal), reuses_files);
+        let target = Target::new(&self.directory, digest(&header.goal), reuses_files).await?;
         let tally = apply(target, records, resumed.unwrap_or_default(), save).await?;
 
         let number = self.take_checked_snapshot(base, tally).await?;

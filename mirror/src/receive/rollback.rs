@@ -152,7 +152,7 @@ impl Rollback {
         let versions = Versions { base: Some(present), goal: old };
         tracing::debug!(present, ?old, "rolling back");
 
-        let target = Target::of_rollback(directory, old, directory.is_guarded().await?);
+        let target = Target::of_rollback(directory, old).await?;
         let records = versions.records_with_clones(directory);
         let tally = apply(target, records, StreamPosition::default(), async |_| Ok(())).await?;
 

@@ -1,10 +1,11 @@
 //! Carries out single changes. After a crash a change is repeated, perhaps when later ones of its phase are
 //! done already. So a name that is gone or exists is no error here; the check at the end finds what is wrong.
 
+use crate::decisions::closing::closed_path;
 use crate::directory::{Directory, tolerate};
 use crate::error::{At, Error, Result};
 use crate::record::{EXTENT_BYTES_MAX, Extent, shown};
-use client::{Client, Code, FileKind, OpenFile};
+use client::{Client, Code, FileKind, FileWriter, OpenFile, Restorer};
 use common::FileId;
 use common::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX};
 use common::wire::client_master::ExpectedKind;
@@ -20,9 +21,6 @@ use tokio::sync::{OnceCell, OwnedSemaphorePermit, mpsc};
 const SYNC_BYTES: usize = 64 * 1024 * 1024;
 /// The longest part of a path that one request gets. The rest is for the directory's id, and one more name.
 const REQUEST_PATH_BYTES: usize = PATH_BYTES_MAX - NAME_BYTES_MAX;
-/// Only the receiver may use new inodes until they have their attributes.
-const PRIVATE_FILE: u32 = 0o600;
-const PRIVATE_DIRECTORY: u32 = 0o700;
 
 /// An extent with its share of the receiver's memory, or `None` after the last one.
 type Queued = Option<(Extent, OwnedSemaphorePermit)>;
@@ -52,6 +50,7 @@ impl Extents {
 /// The directory that a transfer changes.
 pub(super) struct Target {
     client: Client,
+    restorer: Restorer,
     top: FileId,
     /// The path of the directory in which detached inodes wait for their new names.
     staging: Vec<u8>,
@@ -66,44 +65,49 @@ pub(super) struct Target {
 impl Target {
     /// `transfer` is the same when a transfer is resumed. Nobody knows it before the snapshot is taken, so no file
     /// in that can have the name of the staging directory.
-    pub fn new(directory: &Directory, transfer: u64, reuses_files: bool) -> Target {
+    pub async fn new(directory: &Directory, transfer: u64, reuses_files: bool) -> Result<Target> {
         let top = directory.site().directory;
         let staging = entry_path(top, format!(".cairn-transfer-{transfer:016x}").as_bytes());
-        Target {
+        Ok(Target {
             client: directory.client().clone(),
+            restorer: Restorer::new(directory.client()).await?,
             top,
             staging,
             has_staging: OnceCell::new(),
             reuses_files,
             original: None,
             inherits_settings: false,
-        }
+        })
     }
 
-    pub fn of_rollback(directory: &Directory, snapshot: Option<u64>, inherits_settings: bool) -> Target {
-        let target = Target::new(directory, rand::random(), false);
-        Target {
+    pub async fn of_rollback(directory: &Directory, snapshot: Option<u64>) -> Result<Target> {
+        let target = Target::new(directory, rand::random(), false).await?;
+        Ok(Target {
             original: snapshot.map(|number| target.top.in_snapshot(number)),
-            inherits_settings,
+            inherits_settings: directory.is_guarded().await?,
             ..target
-        }
+        })
     }
 
-    pub async fn apply(&self, Change { path, step }: Change, extents: Extents) -> Result<()> {
+    pub async fn apply(&self, change: Change, extents: Extents) -> Result<()> {
         use Code::{Exists, IsADirectory, NotADirectory, NotEmpty, NotFound};
-        let is_in_base = step.is_in_base();
-        let Err(error) = self.apply_step(&path, step, extents).await else { return Ok(()) };
+        let is_in_base = change.step.is_in_base();
+        let (path, applied) = match closed_path(&change) {
+            Some(path) => (path, self.close(path).await),
+            None => (&change.path[..], self.apply_step(&change.path, change.step.clone(), extents).await),
+        };
+        let Err(error) = applied else { return Ok(()) };
         match &error {
             Error::Cluster(client::Error::Refused(refusal)) => match refusal.code {
                 NotFound if is_in_base => Ok(()),
                 code @ (NotFound | Exists | NotEmpty | NotADirectory | IsADirectory) => {
-                    Err(Error::Disturbed(format!("{}: {code}", shown(&path))))
+                    Err(Error::Disturbed(format!("{}: {code}", shown(path))))
                 }
                 // The path of the request begins at an inode, which means nothing to a user.
-                code if refusal.about.starts_with('@') => Err(client::Error::from(code)).at(|| shown(&path)),
-                _ => Err(error).at(|| shown(&path)),
+                code if refusal.about.starts_with('@') => Err(client::Error::from(code)).at(|| shown(path)),
+                _ => Err(error).at(|| shown(path)),
             },
-            _ => Err(error).at(|| shown(&path)),
+            _ => Err(error).at(|| shown(path)),
         }
     }
 
@@ -116,6 +120,19 @@ impl Target {
             path = &path[end + 1..];
         }
         Ok(entry_path(directory, path))
+    }
+
+    async fn close(&self, relative: &[u8]) -> Result<()> {
+        Ok(self.restorer.make_private(&self.locate(self.top, relative).await?).await?)
+    }
+
+    /// Gives a file that has got another name its home, or the replicas that the name asks for.
+    async fn on_named(&self, relative: &[u8], path: &[u8]) -> client::Result<()> {
+        let original = match self.original {
+            Some(top) => Some(self.locate(top, relative).await?),
+            None => None,
+        };
+        self.restorer.on_named(path, original.as_deref()).await
     }
 
     fn slot(&self, slot: u64) -> Vec<u8> {
@@ -137,7 +154,7 @@ impl Target {
             Step::Remove { is_directory: true } => self.remove_directory(path).await?,
             Step::Detach { slot, keeps_name } => {
                 self.has_staging
-                    .get_or_try_init(|| client.mkdir(&self.staging, true, PRIVATE_DIRECTORY))
+                    .get_or_try_init(|| client.mkdir(&self.staging, true, Restorer::PRIVATE_DIRECTORY))
                     .await?;
                 if keeps_name {
                     tolerate(&[Code::Exists], client.link(path, self.slot(slot)).await)?;
@@ -146,17 +163,23 @@ impl Target {
                 }
             }
             Step::Attach { slot } => {
-                tolerate(&[Code::NotFound], client.move_name(self.slot(slot), path, false, None).await)?
+                tolerate(
+                    &[Code::NotFound],
+                    client.move_name(self.slot(slot), path.clone(), false, None).await,
+                )?;
+                self.on_named(relative, &path).await?;
             }
             Step::MakeDirectory => {
                 tolerate(
                     &[Code::Exists],
-                    client.make_directory(path.clone(), PRIVATE_DIRECTORY, client.owner()).await,
+                    client.make_directory(path.clone(), Restorer::PRIVATE_DIRECTORY, client.owner()).await,
                 )?;
                 self.inherit(relative, &path, false).await?;
             }
             Step::Link { existing } => {
-                tolerate(&[Code::Exists], client.link(self.locate(self.top, &existing).await?, path).await)?
+                let existing = self.locate(self.top, &existing).await?;
+                tolerate(&[Code::Exists], client.link(existing, path.clone()).await)?;
+                self.on_named(relative, &path).await?;
             }
             Step::Inode(inode) => {
                 if relative.is_empty() {
@@ -186,6 +209,14 @@ impl Target {
                 .await?;
         }
         Ok(())
+    }
+
+    async fn put(&self, relative: &[u8], path: &[u8]) -> client::Result<FileWriter> {
+        if self.original.is_none() {
+            return Ok(self.client.put(path));
+        }
+        let original = self.client.lookup(&self.locate_original(relative).await?).await?;
+        self.restorer.put(path, original.file).await
     }
 
     async fn locate_original(&self, relative: &[u8]) -> client::Result<Vec<u8>> {
@@ -228,7 +259,7 @@ impl Target {
             FileKind::File | FileKind::Directory => return Ok(()),
             _ if !inode.is_new => return Ok(()),
             FileKind::Symlink => client.make_symlink(path.into(), &inode.target, owner).await,
-            kind => client.make_special(path.into(), kind, inode.device, PRIVATE_FILE, owner).await,
+            kind => client.make_special(path.into(), kind, inode.device, Restorer::PRIVATE_FILE, owner).await,
         };
         Ok(tolerate(&[Code::Exists], made)?)
     }
@@ -245,13 +276,15 @@ impl Target {
         if inode.is_new && end == 0 && !(self.reuses_files && self.reuse(path).await?) {
             // A put needs the fewest requests for a small file. It also moves any file that has the name
             // already into the trash, and takes over its other names.
-            let mut writer = self.client.put(path);
+            let mut writer = self.put(relative, path).await?;
             if let Some((Extent::Data { bytes, .. }, _)) = &next
                 && bytes.len() as u64 == inode.length
             {
                 writer.write(bytes).await?;
             }
-            if writer.finish(PRIVATE_FILE, inode.attributes.mtime_ns, false).await?.length == inode.length {
+            if writer.finish(Restorer::PRIVATE_FILE, inode.attributes.mtime_ns, false).await?.length
+                == inode.length
+            {
                 return Ok(());
             }
         }

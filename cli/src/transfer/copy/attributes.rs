@@ -3,6 +3,7 @@
 use crate::support::output::printable;
 use anyhow::Context;
 use client::{Attr, Changes, Client, SetTime};
+use common::wire::client_master::ACL_XATTRS;
 use common::wire::path::inode_path;
 
 /// Sets owner, mode, times and extended attributes, which include access control lists. The copy loses
@@ -11,9 +12,20 @@ pub async fn preserve(client: &Client, original: &Attr, copy: &[u8]) -> anyhow::
     set(client, original, copy).await.with_context(|| format!("set the attributes of {}", printable(copy)))
 }
 
+fn acl_in(xattrs: &[(Vec<u8>, Vec<u8>)]) -> Option<&(Vec<u8>, Vec<u8>)> {
+    xattrs.iter().find(|(name, _)| name == ACL_XATTRS[0])
+}
+
 async fn set(client: &Client, original: &Attr, copy: &[u8]) -> client::Result<()> {
     let (wanted, present) =
         tokio::try_join!(client.xattrs(inode_path(original.file)), client.xattrs(copy.into()))?;
+    // An access control list sets the mode, and its removal changes what the mode means. Neither may take
+    // effect for another owner or group.
+    if acl_in(&wanted) != acl_in(&present) {
+        let closed =
+            Changes { mode: Some(0), uid: Some(original.uid), gid: Some(original.gid), ..Default::default() };
+        client.change(copy.into(), closed).await?;
+    }
     for (name, _) in present.iter().filter(|(name, _)| wanted.iter().all(|(kept, _)| kept != name)) {
         client.set_xattr(copy.into(), name, None, None).await?;
     }

@@ -1,14 +1,14 @@
 //! `snapshot restore`: copies files from a snapshot back to their places.
 
 use super::{Copier, Preserve, attributes, check_quota};
-use crate::support::failures::refusal;
+use crate::support::failures::{FileFailures, refusal};
 use crate::support::output::printable;
 use crate::support::paths::{follow_path, join, parent, resolve};
-use crate::transfer::{CopyOptions, make_directory, until_interrupted};
+use crate::transfer::{CopyOptions, list_source, make_directory, until_interrupted};
 use anyhow::{Context, bail};
-use client::{Attr, Client, FileKind};
-use common::Code;
+use client::{Attr, Client, DirEntry, FileKind, Restorer};
 use common::wire::path::inode_path;
+use common::{Code, FileId};
 use ops::shell::shell_quote;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -37,6 +37,8 @@ pub async fn restore(
         CopyOptions { recursive: true, skip_unchanged: false },
         Preserve::ForRestore,
     );
+    let restorer = Restorer::new(&client).await?;
+    copier.restoration = Some(Restoration { restorer, new_directories: vec![], links: vec![] });
     let all = async {
         for (target, (source, attr)) in targets.into_iter().zip(originals) {
             let done = async {
@@ -51,6 +53,79 @@ pub async fn restore(
     };
     until_interrupted(all).await?;
     copier.report(json)
+}
+
+/// What a restore does beyond a copy, in the order that `Restorer` describes.
+pub(super) struct Restoration {
+    restorer: Restorer,
+    /// The directories that were made, each with its original.
+    new_directories: Vec<(Vec<u8>, FileId)>,
+    /// The names of files that have several: in the snapshot, and as restored.
+    links: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+impl Restoration {
+    pub fn restorer(&self) -> Restorer {
+        self.restorer.clone()
+    }
+
+    pub fn add_link(&mut self, from: &[u8], to: &[u8]) {
+        self.links.push((from.into(), to.into()));
+    }
+
+    /// Makes a missing directory like its original, and returns whether it was missing. It is empty, so it can
+    /// have its rights at once, and keeps them if the command is killed.
+    async fn make_directory(
+        &mut self,
+        client: &Client,
+        original: &Attr,
+        path: &[u8],
+    ) -> anyhow::Result<bool> {
+        let made = make_directory(client, path, Restorer::PRIVATE_DIRECTORY).await;
+        let is_new = made.with_context(|| printable(path))?;
+        if is_new {
+            self.restorer
+                .inherit_settings(path, original.file, false)
+                .await
+                .with_context(|| printable(path))?;
+            attributes::preserve(client, original, path).await?;
+            self.new_directories.push((path.into(), original.file));
+        }
+        Ok(is_new)
+    }
+
+    /// Lists `from`, and prepares `to` for its entries. Also returns whether `to` is new.
+    pub async fn begin_directory(
+        &mut self,
+        client: &Client,
+        from: &[u8],
+        to: &[u8],
+        options: CopyOptions,
+    ) -> anyhow::Result<(Attr, Vec<DirEntry>, bool)> {
+        let attr = client.lookup(from).await.with_context(|| printable(from))?;
+        let entries = list_source(client, from, options).await.with_context(|| printable(from))?;
+        let is_new = self.make_directory(client, &attr, to).await?;
+        if !is_new {
+            self.restorer.guard(to, &attr).await.with_context(|| printable(to))?;
+        }
+        Ok((attr, entries, is_new))
+    }
+
+    /// Gives files their homes, and new directories their quotas.
+    pub async fn finish(self, failures: &mut FileFailures) -> anyhow::Result<()> {
+        for (from, to) in &self.links {
+            match self.restorer.on_named(to, Some(from)).await {
+                // The failure to restore this name has been reported.
+                Err(error) if error.code() == Some(Code::NotFound) => {}
+                done => _ = failures.ok_or_print(done.with_context(|| printable(to)))?,
+            }
+        }
+        for (path, original) in &self.new_directories {
+            let done = self.restorer.inherit_settings(path, *original, true).await;
+            failures.ok_or_print(done.with_context(|| printable(path)))?;
+        }
+        Ok(())
+    }
 }
 
 struct Snapshot {
@@ -94,8 +169,9 @@ impl Snapshot {
         let above: Vec<&[u8]> = above.take_while(|at| at.len() > self.dir.len()).collect();
         for dir in above.into_iter().rev() {
             let (_, attr) = self.lookup_original(&copier.client, dir).await?;
-            if make_directory(&copier.client, dir, attr.mode).await.with_context(|| printable(dir))? {
-                attributes::preserve(&copier.client, &attr, dir).await?;
+            if let Some(restoration) = &mut copier.restoration
+                && restoration.make_directory(&copier.client, &attr, dir).await?
+            {
                 copier.directories.push((dir.into(), attr));
             }
         }
