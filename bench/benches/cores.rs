@@ -223,7 +223,13 @@ fn store(c: &mut Criterion) {
     });
     c.bench_function("store: read of 256 KiB", |b| {
         b.iter(|| {
-            let msg = ClientChunk::Read { handle: ChunkHandle(1), offset: 0, len: 256 * 1024, stale: false };
+            let msg = ClientChunk::Read {
+                handle: ChunkHandle(1),
+                offset: 0,
+                len: 256 * 1024,
+                stale: false,
+                from_disk: Default::default(),
+            };
             one.send_request(1, msg, Bytes::new());
         })
     });

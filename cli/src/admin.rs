@@ -26,7 +26,7 @@ pub(crate) mod stores;
 pub(crate) mod strips;
 pub(crate) mod top;
 
-use crate::args::Admin;
+use crate::args::{Admin, BackupArgs};
 use crate::support::connect::{runtime, with_client};
 use crate::support::failures::with_remedy;
 use crate::support::find_cluster::find;
@@ -44,6 +44,7 @@ pub fn run(command: Admin, cluster: &Option<String>, json: bool) -> anyhow::Resu
         Admin::Health { lasting, ignore } => {
             runtime()?.block_on(health::run(find(cluster)?, lasting, &ignore, json))
         }
+        Admin::Backup(BackupArgs { file: Some(file), check: true, .. }) => backup::check(&file, json),
         Admin::Diag { file, names } => runtime()?.block_on(diag::run(cluster, file, names, json)),
         Admin::Doctor { config } => runtime()?.block_on(doctor::run(cluster, &config, json)),
         Admin::Security { command } => runtime()?.block_on(security::run(command, cluster, json)),
@@ -125,7 +126,7 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
                 if end { StopAction::End } else { StopAction::Begin { ms: minutes * 60_000, accepts } };
             maintenance::run(&client, server, wish, json).await
         }
-        Admin::Backup { file, replace } => backup::run(&client, &file, replace, json).await,
+        Admin::Backup(args) => backup::run(&client, args, json).await,
         Admin::Locks => locks::list(&client, json).await,
         Admin::AcceptLoss { store, yes } => repair::accept_loss(&client, StoreId(store), yes, json).await,
         Admin::Forget { store } => repair::drains::forget(&client, store).await,

@@ -11,7 +11,7 @@ mod tools;
 
 pub use admin::erasure::ErasureArg;
 pub use admin::security::{CertsCommand, ClientCommand, DAY_MS, NewClient, SecurityCommand};
-pub use admin::{Admin, Background, MasterCommand, ServerName, StoreName};
+pub use admin::{Admin, Background, BackupArgs, MasterCommand, ServerName, StoreName};
 pub use files::{Fs, Hold, Snapshot};
 pub use mirror::{Mirror, MirrorCommand, Receive, Send, Sides, split_side};
 pub use mount::Mount;

@@ -36,6 +36,7 @@ pub use admin::backup::Backup;
 pub use admin::certificates::Security;
 pub use common::wire::caps::{Cap, CapItem, Capped};
 pub use common::wire::chunk_master::StoreDetails;
+pub use common::wire::client_master::backups::{BackupChange, BackupRecord, BackupSchedule, BackupStatus};
 pub use common::wire::client_master::{
     Attr, ChunkReport, DrainItem, Entry, FileKind, Health, LockItem, Loss, MaintenanceItem, MasterChange,
     Owner, Policy, Quota, QuotaItem, Remaining, RepairItem, ReplicaCount, SetTime, SnapshotInfo, Space,

@@ -83,6 +83,7 @@ metrics! {
     CLUSTER_USED = Gauge "cairn_cluster_used_bytes" [], "Bytes that all stores together use.";
     CLUSTER_FREE = Gauge "cairn_cluster_usable_free_bytes" [], "Bytes that clients can still store in the root directory, with all replicas.";
     CLUSTER_MIRROR_AGE = Gauge "cairn_cluster_mirror_age_seconds" ["role"], "Age of the latest complete copy, for the mirror with this role that is furthest behind; 0 without one.";
+    CLUSTER_BACKUP_AGE = Gauge "cairn_cluster_backup_age_seconds" [], "Age of the last backup of the metadata. It is absent while the masters know of none.";
     CLUSTER_TRASH = Gauge "cairn_cluster_trash_files" [], "Files and directories that were deleted and can be restored.";
     CLUSTER_QUOTAS = Gauge "cairn_cluster_quotas" ["state"], "Quotas by state: `full` if used up or refusing writes, `low` if nearly used up, or `ok`.";
     QUOTA_USED_BYTES = Gauge "cairn_cluster_quota_used_bytes" ["directory"], "Bytes that count towards a quota. Only the 100 fullest quotas are exported, each with the id of its directory.";

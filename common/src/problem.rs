@@ -64,6 +64,7 @@ macro_rules! problem_codes {
 
 problem_codes! {
     AddressLocal = "ADDRESS_LOCAL", NoPaths, Whole("servers have loopback addresses");
+    BackupLate = "BACKUP_LATE", NoPaths, Whole("the scheduled backup of the metadata is late");
     ClocksDiffer = "CLOCKS_DIFFER", NoPaths, PerItem("");
     Corruption = "CORRUPTION", NoPaths, PerItem(" has had damaged copies");
     CorruptionStays = "CORRUPTION_STAYS", Paths, Whole("damaged copies cannot be replaced");

@@ -233,4 +233,6 @@ features! {
     /// What is restored resembles its original: `Mutation::Undelete` brings missing directories back as they
     /// were, and the masters accept `SnapshotChange::InheritStamp`, `InheritHome`, and `Inherit` of any writer.
     FaithfulRestores = 16,
+    /// The masters accept `Mutation::Backups`.
+    BackupRecords = 16,
 }

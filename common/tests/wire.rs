@@ -47,11 +47,22 @@ fn the_header_has_just_these_bytes() {
 
 #[test]
 fn messages_have_just_these_bytes() {
-    let read = ClientChunk::Read { handle: ChunkHandle(7), offset: 4096, len: 100, stale: false };
+    let read = ClientChunk::Read {
+        handle: ChunkHandle(7),
+        offset: 4096,
+        len: 100,
+        stale: false,
+        from_disk: Default::default(),
+    };
     assert_eq!(wire::encode(&read), [2, 7, 251, 0, 16, 100, 0]);
     let locate = ClientChunk::Locate { handle: ChunkHandle(7), offset: 4096, len: 100 };
     assert_eq!(wire::encode(&locate), [5, 7, 251, 0, 16, 100]);
-    let strip = ClientChunk::ReadStrip { handle: ChunkHandle(7), offset: 4096, len: 100 };
+    let strip = ClientChunk::ReadStrip {
+        handle: ChunkHandle(7),
+        offset: 4096,
+        len: 100,
+        from_disk: Default::default(),
+    };
     assert_eq!(wire::encode(&strip), [8, 7, 251, 0, 16, 100]);
     let place = SegmentRange { offset: 1, len: 2, segment: 3, block: 4, skip: 5, run: 7, crcs: vec![6] };
     let located = ClientChunkReply::Located { session: SessionId(8), token: 9, len: 2, places: vec![place] };

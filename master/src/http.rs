@@ -124,6 +124,9 @@ fn export_metrics(master: &Master, page: &mut Page) {
         export_cluster(page, &state, &master.leader.live_stores(&state), master.leader.log_time_ns());
         export_quotas(page, &QuotaUse::of_all(&state, master.leader.log_time_ns()));
         export_mirrors(page, &state, master.leader.wall_ns());
+        if let Some(age_ms) = state.history().backups().age_ms(master.leader.wall_ns()) {
+            page.add(&CLUSTER_BACKUP_AGE, &[], age_ms as f64 / 1e3);
+        }
         let waiting = master.leader.awaiting_conversion.lock().clone();
         export_erasure(page, &state, &waiting.unwrap_or_default());
         page.add(&OLD_CERTIFICATES, &[], master.outdated_members(&state, master.rotation_target()).len());

@@ -46,7 +46,7 @@ write_contents() {
     objcopy --strip-debug "$binary" "$tree/bin/cairn"
     chmod 755 "$tree/bin/cairn"
 
-    for file in cairn-{master,chunkserver,s3,mirror@}.service; do
+    for file in cairn-{master,chunkserver,s3,mirror@,backup}.service cairn-backup.timer; do
         sed "s|/usr/local/bin/|$prefix/bin/|" "ops/systemd/$file" > "$tree/lib/systemd/system/$file"
     done
     sed "s|/usr/local/bin/|$prefix/bin/|" ops/systemd/mnt-cairn.mount > "$doc/examples/mnt-cairn.mount"

@@ -16,7 +16,7 @@ within() {
     done
 }
 
-# Prints the commands in a section of docs/deploy.md. Its configuration files become commands that write them.
+# Prints the commands in section $1 of page $2, by default docs/deploy.md. Its configuration files become commands that write them.
 section() {
     awk -v title="$1" '
         /^```/ && language { if (wanted && language == "toml") print "EOF"; language = ""; next }
@@ -24,7 +24,7 @@ section() {
         language { if (wanted && language ~ /^(sh|toml)$/) print; next }
         /^##/ { heading = $0; sub(/^#+ /, "", heading); wanted = heading == title }
         match($0, /`[^`]*\.toml`/) { file = substr($0, RSTART + 1, RLENGTH - 2) }
-    ' docs/deploy.md
+    ' "${2:-docs/deploy.md}"
 }
 
 # Makes a minimal Debian in directory $1. It has release $2, by default that of this machine, because the binary needs its

@@ -1,6 +1,7 @@
 #!/bin/bash
 # Tests the Debian package in a fresh Debian: installs it, makes a cluster of three hosts by the commands of
-# docs/deploy.md, upgrades it under load by those of docs/upgrade.md, and removes it from one host.
+# docs/deploy.md, upgrades it under load by those of docs/upgrade.md, and removes it from one host. Then it loses
+# the masters, and restores them from a scheduled backup by the commands of docs/backup.md.
 #
 # Needs root, mmdebstrap, systemd-nspawn, Linux 6.9, and the network for apt. Takes the variables of deb.sh and MIRROR, a
 # Debian mirror.
@@ -45,7 +46,7 @@ start_host() {
     mkdir "$host/dev"
     mount -t tmpfs tmpfs "$host/dev"
     mknod --mode 666 "$host/dev/fuse" c 10 229
-    options+=("--bind=$host/dev/fuse:/dev/fuse")
+    options+=("--bind=$host/dev/fuse:/dev/fuse" "--bind=$dir/backups:/var/backups/cairn")
     (
         # Without control groups of its own, a host would end the services of another.
         for tree in /sys/fs/cgroup{,/systemd,/unified}; do
@@ -172,6 +173,53 @@ check_mounts() {
     done
 }
 
+# Runs commands on host $1 with the credential of its master.
+as_master() { on "$1" "export CAIRN_CLUSTER=/var/lib/cairn/master/credential.toml; $2"; }
+
+lose_master() { on "$1" 'systemctl disable --now cairn-master cairn-backup.timer; systemctl stop cairn-backup; rm -r /var/lib/cairn/master'; }
+
+newest_backup() { find "$dir/backups" -name 'cairn-*' | sort | tail -n 1; }
+
+# Schedules backups by the manual, but every few seconds. They must outlive the first master and a full disk.
+check_backups() {
+    local n before
+    for n in 1 2 3; do
+        on "$n" 'echo "OPTIONS=--every 4s --keep 3" > /etc/cairn/backup.env
+            mkdir /etc/systemd/system/cairn-backup.timer.d
+            printf "[Timer]\nOnCalendar=*:*:0/2\nRandomizedDelaySec=0\nAccuracySec=100ms\n" > /etc/systemd/system/cairn-backup.timer.d/test.conf
+            systemctl daemon-reload'
+        on "$n" "$(section 'Back up each day' docs/backup.md)"
+    done
+    on 2 'cp /var/lib/cairn/master/credential.toml /root'
+    lose_master 1
+    as_master 2 'echo after the first master | cairn put - /after-the-loss'
+    within 60 sh -c '[ "$(grep -l after-the-loss "$0"/cairn-* | wc -l) $(ls "$0" | wc -l)" = "3 3" ]' "$dir/backups"
+
+    # A backup that is under way can still free the space of an older one.
+    within 60 as_master 2 'cat /dev/zero >> /var/backups/cairn/filler || true; { cairn admin health || true; } | grep -q BACKUP_LATE'
+    on 2 'journalctl -u cairn-backup | grep "No space left" > /dev/null
+        backups=(/var/backups/cairn/cairn-*)
+        [ "${#backups[@]}" = 3 ]
+        for file in "${backups[@]}"; do cairn admin backup --check "$file"; done'
+    before=$(newest_backup)
+    rm "$dir/backups/filler"
+    within 60 as_master 2 '{ cairn admin health || true; } > /run/health; grep -q MASTER_DOWN /run/health && ! grep BACKUP_LATE /run/health'
+    [ "$(newest_backup)" != "$before" ] || fail 'health is content without a new backup'
+}
+
+check_restore() {
+    local backup cluster
+    lose_master 2
+    lose_master 3
+    backup=$(basename "$(newest_backup)")
+    cp "$dir/host2/root/root/credential.toml" "$dir/host1/root/root/"
+    cluster=$(sed -n 's/^cluster = //p' "$dir/host1/root/root/credential.toml")
+    on 1 "cd /root; $(section 'Create one master' docs/backup.md |
+        sed -e "s/\"5ca1ab1e0ddba11e\"/$cluster/" -e "s|/backup/cairn-2026-12-20|/var/backups/cairn/$backup|")"
+    within 60 as_master 1 '[ "$(cairn cat /after-the-loss)" = "after the first master" ]'
+    as_master 1 'seq --format %08.0f "$(cat /run/appended)" | cmp - <(cairn cat /load)'
+}
+
 test_in_namespaces() {
     local n token said before writer nspawn=() programs=()
     # For the names of `ip netns`, and locks of systemd-nspawn.
@@ -179,6 +227,8 @@ test_in_namespaces() {
     ip link set lo up
     ip link add switch type bridge
     ip link set switch up
+    mkdir "$dir/backups"
+    mount -t tmpfs -o size=16m tmpfs "$dir/backups"
     for n in 1 2 3; do start_host "$n"; done
     for n in 1 2 3; do within 60 on "$n" 'systemctl is-active multi-user.target'; done
 
@@ -268,6 +318,10 @@ test_in_namespaces() {
     on 1 'seq --format %08.0f "$(cat /run/appended)" | cmp - <(cairn cat /load)'
     on 3 'dpkg --install /root/2.deb && systemctl enable --now cairn-master cairn-chunkserver'
     within 60 on 1 "$all_servers"
+
+    echo 'backups, by docs/backup.md'
+    check_backups
+    check_restore
     echo 'all is well'
 }
 

@@ -105,7 +105,7 @@ impl Strips {
         let handle = ended.range.strip.chunk();
         let range = ended.range;
         match ended.purpose {
-            GatherFor::Client(number) => {
+            GatherFor::Client(number) | GatherFor::Audit(number) => {
                 if ended.result.is_err() {
                     // Invalidate the cached configuration: strips may have moved to other stores.
                     self.memberships.invalidate_if_older(handle, Epoch::DELETED);
@@ -155,9 +155,9 @@ impl Strips {
                 let read = ReadRequest { reply_to: request.reply_to, offset, len };
                 self.reads.begin(read, config, &mut self.gathers, chunks, cx)
             }
-            ClientChunk::ReadStrip { offset, len, .. } => {
+            ClientChunk::ReadStrip { offset, len, from_disk, .. } => {
                 let read = ReadRequest { reply_to: request.reply_to, offset, len };
-                self.reads.begin_local_strip(read, config, &mut self.gathers, chunks, cx)
+                self.reads.begin_local_strip(read, from_disk.0, config, &mut self.gathers, chunks, cx)
             }
             _ => self.memberships.answer(&config.clone(), request, chunks, cx),
         }

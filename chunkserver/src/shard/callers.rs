@@ -242,7 +242,7 @@ mod tests {
         };
         let piece = Piece::of(&[0]);
         vec![
-            ClientChunk::Read { handle, offset: 0, len: 1, stale: false },
+            ClientChunk::Read { handle, offset: 0, len: 1, stale: false, from_disk: Default::default() },
             ClientChunk::Stat { handle },
             ClientChunk::Push { request, handle, index: 0, total: 1, chain: vec![], piece },
             ClientChunk::Write {
@@ -258,7 +258,7 @@ mod tests {
             ClientChunk::Truncated { handle, within: true },
             ClientChunk::Locate { handle, offset: 0, len: 1 },
             ClientChunk::Fork { handle, to: config },
-            ClientChunk::ReadStrip { handle, offset: 0, len: 4096 },
+            ClientChunk::ReadStrip { handle, offset: 0, len: 4096, from_disk: Default::default() },
         ]
     }
 

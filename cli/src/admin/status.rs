@@ -1,12 +1,13 @@
 //! `cairn admin status`: shows what each master answers, and how safe the chunks are. It works without a
 //! leader. It exits with 0 only if there is a leader and every chunk has enough live replicas.
 
+use crate::admin::backup;
 use crate::admin::masters::MembershipFindings;
 use crate::admin::replicas;
 use crate::admin::security::{mode_advice, mode_name};
 use crate::admin::strips;
 use crate::support::output::{plural, print_json, printable};
-use client::{Client, Config, ErasureReport, Health, Security, Status};
+use client::{BackupStatus, Client, Config, ErasureReport, Health, Security, Status};
 use common::Feature;
 use common::limits::ELECTION_MS_MAX;
 use common::no_leader::has_majority;
@@ -42,6 +43,7 @@ struct MasterAnswers {
     security: Option<Security>,
     /// The state of erasure coding, as reported by the leader.
     erasure: Option<ErasureReport>,
+    backups: Option<BackupStatus>,
     /// Why the masters refuse this caller.
     refusal: Option<String>,
 }
@@ -122,12 +124,17 @@ impl MasterAnswers {
         let health = health.and_then(Result::ok);
         let mut security = None;
         let mut erasure = None;
+        let mut backups = None;
         if health.is_some() {
             findings.problems.extend(masters_behind(&client, &answers).await);
             security = client.within(LEADER_TIMEOUT, client.security()).await.and_then(Result::ok);
             erasure = client.within(LEADER_TIMEOUT, client.erasure(b"/")).await.and_then(Result::ok);
+            backups = client
+                .within(LEADER_TIMEOUT, client.admin().backup_status())
+                .await
+                .and_then(|got| got.ok()?);
         }
-        Ok(MasterAnswers { answers, versions, findings, health, security, erasure, refusal })
+        Ok(MasterAnswers { answers, versions, findings, health, security, erasure, backups, refusal })
     }
 
     fn rows(&self, config: &Config) -> Vec<MasterRow<'_>> {
@@ -231,6 +238,8 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
             "stores_up": latest.map(|s| s.stores.1), "digests_agree": !differ,
             "rules": latest.map(|s| s.rules.0), "majority": no_leader.is_none(), "healthy": problems.is_empty(),
             "problems": all_problems, "security": seen.security.map(mode_name),
+            "backup_age_ms": seen.backups.and_then(|status| status.record.age_ms(status.now_ns)),
+            "backup_period_ms": seen.backups.and_then(|status| Some(status.record.schedule?.period_ms)),
             "erasure": seen.erasure.as_ref().map(strips::report_json)});
         if let Some(health) = &seen.health {
             all["degraded"] = health.lacking().into();
@@ -261,6 +270,7 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
             }
         }
         seen.erasure.iter().flat_map(strips::report_lines).for_each(|line| println!("{line}"));
+        seen.backups.iter().filter_map(backup::status_line).for_each(|line| println!("{line}"));
         if let Some(line) = seen.security.and_then(mode_advice) {
             println!("{line}");
         }

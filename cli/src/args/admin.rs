@@ -1,10 +1,12 @@
 //! The command lines of `cairn admin`.
 
+mod backup;
 pub mod erasure;
 mod monitoring;
 mod names;
 pub mod security;
 
+pub use backup::BackupArgs;
 pub use names::{ServerName, StoreName};
 
 use super::{CertsCommand, ClientCommand, SecurityCommand, bytes, store_id};
@@ -31,7 +33,8 @@ pub enum Admin {
     /// JSON: `healthy`, `problems` (texts), `majority` (the masters have a leader), `leader`, `term`,
     /// `masters` (`id`, `addr`, `votes`, `answers`, `applied`, `last_log`, `snapshot`, `rules`, `version`;
     /// null: unknown), `digests_agree`, `rules`, `files`, `chunks`, `stores`, `stores_up`, `degraded` (as
-    /// `lacking`), `security` (`open`, `permissive`, `closed`; null: unknown), and the state of the replicas.
+    /// `lacking`), `security` (`open`, `permissive`, `closed`; null: unknown), `backup_age_ms` and
+    /// `backup_period_ms` (null: none is known), and the state of the replicas.
     ///
     /// State of the replicas: `replicas` (`want`, `live`, `chunks`: how many chunks want and have so many),
     /// `lacking` (chunks with too few live replicas), `lost` (chunks without any store left), `crowded`
@@ -363,15 +366,16 @@ pub enum Admin {
     },
     /// Save the metadata (all names, and where data is stored) to a file, for `cairn master --recover`
     ///
-    /// JSON: `file`, `bytes`, `cluster`, `taken_ns`, `term`, `applied`.
-    #[command(after_help = "Examples:\n  cairn admin backup /backup/cairn-$(date +%F)")]
-    Backup {
-        /// File; it appears when the backup is complete
-        file: PathBuf,
-        /// Replace an existing file
-        #[arg(long)]
-        replace: bool,
-    },
+    /// With --every, it keeps a directory of backups, and makes one only if the present period has none there.
+    /// So a timer can run it often, and on each master. Health then reports BACKUP_LATE if they stop.
+    ///
+    /// JSON: `file`, `bytes`, `cluster`, `taken_ns`, `term`, `applied`. With --check also `files` and `chunks`.
+    /// With --every also `made` and `deleted`; if nothing is due, it has only these and `file`.
+    #[command(after_help = "Examples:
+  cairn admin backup /backup/cairn-$(date +%F)
+  cairn admin backup /var/backups/cairn --every 1d --keep 14
+  cairn admin backup --check /backup/cairn-2026-12-30")]
+    Backup(BackupArgs),
     /// Show which mounts hold file locks
     ///
     /// A mount that can lock any part of a file without asking the masters may hold no lock in it now.

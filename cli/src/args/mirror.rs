@@ -137,7 +137,7 @@ pub fn split_side(side: &OsStr) -> (Option<&[u8]>, &[u8]) {
     }
 }
 
-fn period_ms(text: &str) -> Result<u64, String> {
+pub(super) fn period_ms(text: &str) -> Result<u64, String> {
     const YEAR_MS: u64 = 365 * super::DAY_MS;
     let ms = time_ms(text).ok().filter(|ms| (1..=YEAR_MS).contains(ms));
     ms.ok_or_else(|| "a period is a whole number with a unit, up to a year: 30s, 1m, 12h or 7d".into())

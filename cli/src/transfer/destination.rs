@@ -17,6 +17,8 @@ use std::path::{Path, PathBuf};
 use std::sync::RwLock;
 use tempfile::TempPath;
 
+const DOWNLOAD_PREFIX: &str = ".cairn-get-";
+
 /// Read-locked during each in-place overwrite, so that the process does not exit with a half-written file.
 static OVERWRITE_LOCK: RwLock<()> = RwLock::new(());
 
@@ -77,20 +79,31 @@ pub struct PartialFile {
 
 impl PartialFile {
     /// Calls `make` with an unused temporary name in the directory of `to`.
-    fn new<R>(to: &Path, make: impl FnMut(&Path) -> io::Result<R>) -> anyhow::Result<(PartialFile, R)> {
+    fn new<R>(
+        to: &Path,
+        prefix: &str,
+        make: impl FnMut(&Path) -> io::Result<R>,
+    ) -> anyhow::Result<(PartialFile, R)> {
         let dir = dir_of(to);
-        let made = tempfile::Builder::new().prefix(".cairn-get-").make_in(dir, make);
+        let made = tempfile::Builder::new().prefix(prefix).make_in(dir, make);
         let (made, path) = made.with_context(|| format!("make a file in {}", dir.display()))?.into_parts();
         Ok((PartialFile { path, destination: to.into() }, made))
     }
 
     /// Creates an empty temporary file that only this user can read.
     pub fn create(to: &Path) -> anyhow::Result<(PartialFile, File)> {
-        PartialFile::new(to, |path| OpenOptions::new().write(true).create_new(true).mode(0o600).open(path))
+        PartialFile::create_with_prefix(to, DOWNLOAD_PREFIX)
+    }
+
+    /// Like `create`, for a caller that must recognise its own temporary files.
+    pub fn create_with_prefix(to: &Path, prefix: &str) -> anyhow::Result<(PartialFile, File)> {
+        PartialFile::new(to, prefix, |path| {
+            OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
+        })
     }
 
     pub fn create_symlink(target: &OsStr, to: &Path) -> anyhow::Result<PartialFile> {
-        Ok(PartialFile::new(to, |path| std::os::unix::fs::symlink(target, path))?.0)
+        Ok(PartialFile::new(to, DOWNLOAD_PREFIX, |path| std::os::unix::fs::symlink(target, path))?.0)
     }
 
     pub fn path(&self) -> &Path {

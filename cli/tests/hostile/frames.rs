@@ -201,12 +201,18 @@ impl Hostile {
                 offset: self.number(),
                 len: self.number() as u32,
                 stale: self.flag(),
+                from_disk: common::wire::Late(self.flag()),
             },
             3 => ClientChunk::Stat { handle },
             4 => ClientChunk::Locate { handle, offset: self.number(), len: self.number() as u32 },
             5 => ClientChunk::Fork { handle, to: self.config() },
             6 => ClientChunk::Truncated { handle, within: self.flag() },
-            7 => ClientChunk::ReadStrip { handle, offset: self.number(), len: self.number() as u32 },
+            7 => ClientChunk::ReadStrip {
+                handle,
+                offset: self.number(),
+                len: self.number() as u32,
+                from_disk: common::wire::Late(self.flag()),
+            },
             _ => ClientChunk::Seal { handle },
         };
         let id = self.rng.random_range(1000..u64::MAX);

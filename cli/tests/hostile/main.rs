@@ -138,7 +138,7 @@ fn a_client_that_reads_no_answers_uses_little_memory() {
                 cluster,
                 n + 1,
                 0,
-                &ClientChunk::Read { handle, offset: 0, len, stale: true },
+                &ClientChunk::Read { handle, offset: 0, len, stale: true, from_disk: Default::default() },
                 0,
             ));
         }

@@ -172,7 +172,12 @@ impl<B: DerefMut<Target = [u8]> + Into<Bytes>> DegradedChunk<B> {
         }
         self.requested += 1;
         let Part { offset, len, .. } = self.part(number);
-        let message = ClientChunk::ReadStrip { handle: self.plan.config.handle, offset: offset.into(), len };
+        let message = ClientChunk::ReadStrip {
+            handle: self.plan.config.handle,
+            offset: offset.into(),
+            len,
+            from_disk: Default::default(),
+        };
         Some(StripRequest { number, store: self.store_of(number), message })
     }
 

@@ -1,10 +1,12 @@
 //! Backups of the masters' state.
 
+use super::Admin;
 use crate::masters::unpack;
-use crate::support::error::needs_upgrade;
+use crate::support::error::{if_supported, needs_upgrade};
 use crate::{Client, Result};
 use common::Feature;
-use common::wire::client_master::MasterRequest;
+use common::wire::client_master::backups::{BackupChange, BackupStatus};
+use common::wire::client_master::{MasterRequest, Mutation};
 
 /// A stream of the masters' state, in the format of the file for `cairn master --recover`.
 pub struct Backup<'a> {
@@ -25,6 +27,22 @@ impl Client {
             return Err(needs_upgrade(why));
         }
         Ok(Backup { client: self, id: rand::random(), offset: 0 })
+    }
+}
+
+impl Admin<'_> {
+    /// The last backup and the schedule. `None` if the leading master is of an earlier version.
+    pub async fn backup_status(self) -> Result<Option<BackupStatus>> {
+        let reply = if_supported(self.client.ask(MasterRequest::BackupStatus).await)?;
+        reply.map(|reply| unpack!(reply, BackupStatus, "the last backup")).transpose()
+    }
+
+    /// Tells the masters of a backup or of its schedule. Returns false if they cannot record that yet.
+    pub async fn record_backups(self, change: BackupChange) -> Result<bool> {
+        if !self.client.status().await?.has(Feature::BackupRecords) {
+            return Ok(false);
+        }
+        self.client.mutate(Mutation::Backups(change)).await.map(|_| true)
     }
 }
 

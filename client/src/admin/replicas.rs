@@ -4,9 +4,9 @@ use crate::chunk::control::ReplicaView;
 use crate::chunk::read::ReadFailure;
 use crate::masters::unpack;
 use crate::{Client, Error, Result};
-use common::wire::ChunkConfig;
 use common::wire::client_chunk::ClientChunk;
 use common::wire::client_master::{ChunkReport, Health, MasterReply, MasterRequest, RepairItem};
+use common::wire::{ChunkConfig, Late};
 use common::{ChunkHandle, Code, StoreId};
 
 impl Client {
@@ -42,7 +42,7 @@ impl Client {
         view.map_err(|failure| Error::Unreadable { what: what(), last: failure.reason })
     }
 
-    /// Reads a range of a chunk from one of its replicas: at most `PIECE_BYTES_MAX`, or less if the chunk
+    /// Reads a range of a chunk from the disk of one replica: at most `PIECE_BYTES_MAX`, or less if the chunk
     /// ends before. The data is verified. `Code::Corrupt` means that the replica is damaged.
     #[doc(hidden)]
     pub async fn read_replica(
@@ -52,8 +52,10 @@ impl Client {
         offset: u64,
         len: u32,
     ) -> Result<Vec<bytes::Bytes>> {
+        let msg =
+            ClientChunk::Read { handle: config.handle, offset, len, stale: false, from_disk: Late(true) };
         self.inner.io.caps().pay_bytes(len.into()).await;
-        let read = self.inner.io.read_from(config, store, offset, len).await;
+        let read = self.inner.io.request_data(config, store, msg, len).await;
         read.map_err(|failure| read_error(config.handle, store, failure))
     }
 
@@ -67,7 +69,7 @@ impl Client {
         offset: u64,
         len: u32,
     ) -> Result<Vec<bytes::Bytes>> {
-        let msg = ClientChunk::ReadStrip { handle: config.handle, offset, len };
+        let msg = ClientChunk::ReadStrip { handle: config.handle, offset, len, from_disk: Late(true) };
         self.inner.io.caps().pay_bytes(len.into()).await;
         let read = self.inner.io.request_data(config, store, msg, len).await;
         read.map_err(|failure| read_error(config.handle, store, failure))

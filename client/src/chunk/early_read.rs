@@ -62,7 +62,14 @@ impl ChunkIo {
                 Some(self.send_to_store(&conn, config, store, msg, vec![]).await.ok()?.into_receiver())
             };
             let asked = send(ClientChunk::Stat { handle }).await?;
-            let read = send(ClientChunk::Read { handle, offset: 0, len, stale: false }).await?;
+            let read = send(ClientChunk::Read {
+                handle,
+                offset: 0,
+                len,
+                stale: false,
+                from_disk: Default::default(),
+            })
+            .await?;
 
             let seen = parse_stat_reply(conn.answer(asked, STAT_TIMEOUT).await.ok()?.0, store).ok()?;
             self.masters.counts().add_read(seen.length.min(len.into()));

@@ -341,7 +341,13 @@ impl ChunkIo {
         offset: u64,
         len: u32,
     ) -> std::result::Result<Vec<Bytes>, ReadFailure> {
-        let msg = ClientChunk::Read { handle: config.handle, offset, len, stale: false };
+        let msg = ClientChunk::Read {
+            handle: config.handle,
+            offset,
+            len,
+            stale: false,
+            from_disk: Default::default(),
+        };
         self.request_data(config, store, msg, len).await
     }
 

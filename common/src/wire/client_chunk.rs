@@ -1,7 +1,7 @@
 //! Messages between clients and stores.
 
 use super::frame::Kind;
-use super::{ChunkConfig, Message, Piece};
+use super::{ChunkConfig, Late, Message, Piece};
 use crate::limits::BLOCK_BYTES;
 use crate::{ChunkHandle, Epoch, Refusal, RequestId, Serial, SessionId, StoreId};
 use bincode::{Decode, Encode};
@@ -49,6 +49,8 @@ pub enum ClientChunk {
         len: u32,
         /// Whether stale data is acceptable, up to the length of a store's lease.
         stale: bool,
+        /// Whether the store reads past its page cache, with the priority of the scrub. This is for audits.
+        from_disk: Late<bool>,
     },
     /// The exact length of a chunk, from its primary.
     Stat { handle: ChunkHandle },
@@ -84,6 +86,8 @@ pub enum ClientChunk {
         /// First byte in the strip.
         offset: u64,
         len: u32,
+        /// As in `Read`.
+        from_disk: Late<bool>,
     },
     /// Asks the primary whether every write that any replica has is committed. If so, it answers like `Stat`,
     /// and otherwise refuses with `Busy`. Earlier builds refuse it with `BadBody`.

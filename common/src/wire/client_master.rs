@@ -1,5 +1,6 @@
 //! Messages between clients (also administrators' commands) and masters.
 
+pub mod backups;
 pub mod caps;
 pub mod differences;
 pub mod snapshots;
@@ -433,6 +434,8 @@ pub enum MasterRequest {
         after: Option<(Lockable, ClientId)>,
         limit: u32,
     },
+    /// The last backup, and the schedule. Earlier builds refuse it with `BadBody`.
+    BackupStatus,
 }
 
 impl MasterRequest {
@@ -617,6 +620,7 @@ pub enum MasterReply {
         holder: ClientId,
         files: Vec<Lockable>,
     },
+    BackupStatus(backups::BackupStatus),
 }
 
 impl MasterReply {

@@ -1,5 +1,6 @@
 //! Changes of metadata that clients request from the masters.
 
+use super::client_master::backups::BackupChange;
 use super::client_master::differences::InodeAttributes;
 use super::client_master::snapshots::SnapshotChange;
 use super::conditions::Conditional;
@@ -422,6 +423,8 @@ pub enum Mutation {
     /// the client's earlier writes can still take effect, and with `ClientEnded` if nothing is left. Needs
     /// `Feature::LapsedClaims`.
     ReclaimLocks { holder: ClientId },
+    /// Records a backup or its schedule. Needs `Feature::BackupRecords`.
+    Backups(BackupChange),
 }
 
 /// A change that can remove a name of another user's file.

@@ -240,6 +240,9 @@ fn emit_other_tables(state: &Metadata, out: &mut Sink<Part>) -> Result<(), Stopp
     parts(rows_of(&locks.silent), Part::SilentHolders, out)?;
     parts(rows_of(locks.lapsed.holders()), Part::LapsedHolders, out)?;
     parts(rows_of(locks.lapsed.claims()), Part::LapsedClaims, out)?;
+    if state.history().backups() != Default::default() {
+        out(Part::Backups(state.history().backups()))?;
+    }
 
     parts(rows_of(&stores.draining_stores), Part::DrainingStores, out)?;
     stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), out)

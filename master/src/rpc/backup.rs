@@ -7,6 +7,7 @@ use crate::leader::Leader;
 use crate::server::Master;
 use common::Code;
 use common::wire::client_master::MasterReply;
+use common::wire::client_master::backups::BackupStatus;
 use master_core::Metadata;
 use master_core::backup::BackupHeader;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -150,6 +151,13 @@ impl BackupRequests {
             self.leader.ensure_linearizable().await?;
         }
         Ok(self.backups.piece(id, from, || self.copy_state()).await)
+    }
+
+    pub(super) async fn status(&self) -> RpcResult {
+        self.leader.ensure_linearizable().await?;
+        let record = self.leader.state().history().backups();
+        let now_ns = self.leader.wall_ns();
+        Ok(MasterReply::BackupStatus(BackupStatus { cluster: self.master.cluster, now_ns, record }))
     }
 
     fn copy_state(&self) -> (BackupHeader, Metadata) {

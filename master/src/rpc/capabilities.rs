@@ -102,6 +102,7 @@ fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Health(_)
         | MasterReply::Figures(_)
         | MasterReply::Scrubs(_)
+        | MasterReply::BackupStatus(_)
         | MasterReply::Minutes(_)
         | MasterReply::Trends(_)
         | MasterReply::Caps(_)

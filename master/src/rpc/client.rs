@@ -309,6 +309,7 @@ impl Rpc {
                 self.locks.wait_for_range(of, WantedRange { holder, range, is_blocking: patient }).await
             }
             MasterRequest::Backup { id, from } => self.backups.backup(id, from).await,
+            MasterRequest::BackupStatus => self.backups.status().await,
             MasterRequest::Differences { query, id, after } => {
                 self.differences.differences(limits, query, id, after).await
             }

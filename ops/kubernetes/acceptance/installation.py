@@ -76,6 +76,26 @@ def careful_stop():
     assert cairn("get /careful -") == "data"
 
 
+def scheduled_backup():
+    """The job of the chart saves the metadata on a claim, and the masters learn of it."""
+    target = Path(os.environ["KUBECONFIG"]).parent / "backups"
+    run(f"install -d -o 65532 {target}")
+    space = {"storageClassName": "", "accessModes": ["ReadWriteOnce"]}
+    size = {"storage": "1Gi"}
+    node.create("PersistentVolume", "backups", spec={**space, "capacity": size, "hostPath": {"path": str(target)}})
+    claimed = {**space, "volumeName": "backups", "resources": {"requests": size}}
+    node.create("PersistentVolumeClaim", "backups", metadata={"namespace": "cairn"}, spec=claimed)
+    upgrade = f"helm upgrade cairn {node.CHART} -n cairn --reuse-values --set backup.claim="
+    run(upgrade + "backups")
+    run("kubectl -n cairn create job now --from cronjob/cairn-backup")
+    run("kubectl -n cairn wait --for condition=Complete job/now --timeout 120s")
+    assert len(list(target.glob("cairn-*"))) == 1
+    assert "scheduled every 24 h" in cairn("admin status")
+    run(upgrade)
+    run("kubectl -n cairn delete job/now pvc/backups pv/backups")
+    cairn("admin backup --end-schedule")
+
+
 def refused_values():
     """A value that cannot be changed is refused with its procedure, and the release stays as it is."""
     upgrade = f"helm upgrade cairn {node.CHART} -n cairn --reuse-values --set servers.master.settings=#,"

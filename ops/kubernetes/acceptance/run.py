@@ -41,6 +41,7 @@ CHECKS = [
     controller.two_installations,
     controller.rotation,
     controller.silent_api_server,
+    installation.scheduled_backup,
     installation.refused_values,
     installation.without_cluster,
     installation.empty_master,
@@ -49,7 +50,7 @@ CHECKS = [
     installation.rights,
 ]
 SHORT = "manual pods quota refusals credentials clone node_calls driver_restarts driver_crashes crashes retain restored"
-SHORT += " modes_and_topology refused_values"
+SHORT += " modes_and_topology scheduled_backup refused_values"
 # Each of these leaves the release as the next one expects it.
 THREE = [
     procedures.from_released_chart,

@@ -90,6 +90,20 @@ dashboard:
   # A Secret with the entry `password`. With it, the Service RELEASE-dashboard shows the dashboard to all who know the password.
   passwordSecret: ""
 
+backup:
+  # A PersistentVolumeClaim of this namespace. With it, the CronJob RELEASE-backup saves the metadata there. Its volume must
+  # survive the masters' nodes, so it must be neither a local disk nor one of this Cairn cluster.
+  claim: ""
+  every: 1d
+  keep: 14
+  # When a job looks whether a backup is due. That should happen several times in each period.
+  schedule: "17 * * * *"
+  resources: {requests: {cpu: 10m, memory: 64Mi}}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
+
 s3:
   # A Secret with the credential of a gateway. With it, the Service RELEASE-s3 serves S3 on port 9000.
   secret: ""

@@ -226,7 +226,13 @@ impl Race {
         if self.is_won.get() {
             return Err(Setback::Cancelled);
         }
-        let msg = ClientChunk::Read { handle: self.handle, offset: self.offset, len: self.len, stale: false };
+        let msg = ClientChunk::Read {
+            handle: self.handle,
+            offset: self.offset,
+            len: self.len,
+            stale: false,
+            from_disk: Default::default(),
+        };
         let awaited = self.client.connect(store, class).await?.send(self.epoch, msg, Bytes::new());
         Ok(self.client.answer(awaited, PATIENCE, || self.is_won.get()).await?.data)
     }

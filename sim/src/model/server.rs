@@ -132,7 +132,13 @@ impl Server {
         let mut node = self.node.clone()?;
         let mut disk = self.disk.clone();
         let epoch = node.chunk_view(config.handle)?.config.epoch;
-        let msg = ClientChunk::Read { handle: config.handle, offset: 0, len: 4096, stale: false };
+        let msg = ClientChunk::Read {
+            handle: config.handle,
+            offset: 0,
+            len: 4096,
+            stale: false,
+            from_disk: Default::default(),
+        };
         let read =
             Input::Client { conn: CHECKER_CONN, request: 0, epoch, snapshot: 0, msg, data: Bytes::new() };
         let mut inputs = VecDeque::from([read]);

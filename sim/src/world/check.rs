@@ -50,7 +50,7 @@ impl World {
             }
 
             self.checker_reply = None;
-            let read = ClientChunk::Read { handle, offset, len, stale: false };
+            let read = ClientChunk::Read { handle, offset, len, stale: false, from_disk: Default::default() };
             self.send_as_checker(handle, store, READ_REQUEST_ID, read);
             while self.checker_reply.is_none() && self.now < deadline {
                 self.run_next_event();

@@ -306,7 +306,8 @@ impl World {
 
         let conn =
             self.reads.begin_read(PendingRead { offset: at, expected_byte: byte, handle, replica: member });
-        let msg = ClientChunk::Read { handle, offset: at, len: 1, stale: false };
+        let msg =
+            ClientChunk::Read { handle, offset: at, len: 1, stale: false, from_disk: Default::default() };
         let input =
             Input::Client { conn, request: 0, epoch: config.epoch, snapshot: 0, msg, data: Bytes::new() };
         self.send_input(store_index(member), input);

@@ -313,6 +313,7 @@ impl World {
                 offset: position % CHUNK_BYTES,
                 len: BLOCK_BYTES as u32,
                 stale: false,
+                from_disk: Default::default(),
             },
             data: Bytes::new(),
         };

@@ -54,7 +54,13 @@ impl World {
         let store = config.members[self.rng.random_range(0..config.members.len())];
         let epoch = config.epoch;
 
-        let msg = ClientChunk::Read { handle, offset, len: (range.end - offset) as u32, stale: false };
+        let msg = ClientChunk::Read {
+            handle,
+            offset,
+            len: (range.end - offset) as u32,
+            stale: false,
+            from_disk: Default::default(),
+        };
         let conn = self.reads.begin_range_read(RangeRead { handle, store, range, begun_at: self.now });
         self.send_input(
             store_index(store),

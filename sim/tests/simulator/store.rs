@@ -255,7 +255,13 @@ impl One {
 
     fn read(&mut self, n: u64, offset: u64, len: u32) -> Result<Vec<u8>, Code> {
         self.replies.clear();
-        let msg = ClientChunk::Read { handle: ChunkHandle(n), offset, len, stale: false };
+        let msg = ClientChunk::Read {
+            handle: ChunkHandle(n),
+            offset,
+            len,
+            stale: false,
+            from_disk: Default::default(),
+        };
         self.step(Input::Client {
             conn: 1,
             request: 7_000_000,
@@ -918,7 +924,13 @@ fn a_checksum_page_that_a_checkpoint_writes_while_it_is_read_is_read_again() {
     let slow_scrub = StoreConfig { scrub_period_s: 1_000_000, ..config(2) };
     let mut one = One::open(slow_scrub, one.disk).expect("it opens");
     // The disk has read the page, but the store has not seen the result yet.
-    let msg = ClientChunk::Read { handle: ChunkHandle(1), offset: 4_900_000, len: 10, stale: false };
+    let msg = ClientChunk::Read {
+        handle: ChunkHandle(1),
+        offset: 4_900_000,
+        len: 10,
+        stale: false,
+        from_disk: Default::default(),
+    };
     one.step(Input::Client { conn: 1, request: 1, epoch: Epoch(0), snapshot: 0, msg, data: Bytes::new() });
     let read: Vec<_> = one.asks.drain(..).map(|op| one.disk.perform(op)).collect();
     assert!(read.len() > 1, "the data and its checksum page");

@@ -54,6 +54,7 @@ impl Context {
     /// Reads ahead if the read of this range, which is about to begin, belongs to a stream.
     pub fn read_ahead(&mut self, handle: ChunkHandle, extents: &Extents, read: Range<u32>, reader: &ReadFor) {
         if self.store.queue.is_seeking()
+            && reader.class() != Class::Scrub
             && let Some(ahead) = self.streams.on_read(handle, read, self.now)
         {
             self.prefetch(&extents.range(ahead.start, ahead.end), reader.class());

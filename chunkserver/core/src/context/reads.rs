@@ -26,17 +26,18 @@ pub(crate) enum ReadFor {
     Scrub,
     Move(usize),
     Prefetch(Class),
-    Client { to: ReplyTo, began: Time, len: u32 },
+    Client { to: ReplyTo, began: Time, len: u32, from_disk: bool },
     Copy { request: CopyRequestId, at: u32, committed: LogPoint, length: u32, is_last_round: bool },
     Fetch { to: StoreId, epoch: Epoch, op: WriteOp, index: u16 },
     Locate(Box<ClientRequest>),
-    Gather { number: u64, position: usize },
+    Gather { number: u64, position: usize, from_disk: bool },
     ReadBack { handle: ChunkHandle, number: u64 },
 }
 
 impl ReadFor {
     pub(super) fn class(&self) -> Class {
         match self {
+            ReadFor::Client { from_disk: true, .. } | ReadFor::Gather { from_disk: true, .. } => Class::Scrub,
             ReadFor::Client { to: ReplyTo(conn, _), .. } => Class::Read(*conn),
             ReadFor::Gather { .. } | ReadFor::Locate(_) => Class::SharedRead,
             ReadFor::Fetch { .. } | ReadFor::Copy { is_last_round: true, .. } => Class::Replication,
@@ -118,12 +119,14 @@ impl Context {
         match reader {
             ReadFor::Prefetch(_) => {}
             ReadFor::Scrub => self.defer(Task::ScrubRead(result)),
-            ReadFor::Gather { number, position } => self.defer(Task::RangeRead { number, position, result }),
+            ReadFor::Gather { number, position, .. } => {
+                self.defer(Task::RangeRead { number, position, result })
+            }
             ReadFor::ReadBack { handle, number } => self.defer(Task::ReadBack { handle, number, result }),
             ReadFor::Move(index) => self.defer(Task::MoveRead(index, result)),
             ReadFor::Locate(request) => self.defer(Task::PagesLoaded(request)),
-            ReadFor::Client { to: ReplyTo(conn, request), began, len } => {
-                if len <= SMALL_READ_BYTES {
+            ReadFor::Client { to: ReplyTo(conn, request), began, len, from_disk } => {
+                if len <= SMALL_READ_BYTES && !from_disk {
                     self.copy_throttle.record_latency(self.now, LatencyKind::Read, self.now.since(began));
                 }
                 let refusal = |code| Refusal::new(code, format!("{handle} on {}", self.id));

@@ -207,7 +207,7 @@ impl Chunk {
 
     /// Reads committed data.
     fn read_now(&self, request: &ClientRequest, cx: &mut Context) {
-        let ClientChunk::Read { handle, offset, len, .. } = request.msg else { unreachable!() };
+        let ClientChunk::Read { handle, offset, len, from_disk, .. } = request.msg else { unreachable!() };
         let from = offset.min(self.state.length as u64) as u32;
         let to = (offset.saturating_add(len as u64)).min(self.state.length as u64) as u32;
         if from >= to {
@@ -218,7 +218,8 @@ impl Chunk {
             return cx.refuse(request, Code::BeyondEnd);
         }
         let parts = parts_of(self.state.extents.range(from, to), from, to);
-        let reader = ReadFor::Client { to: request.reply_to, began: cx.now, len: to - from };
+        let reader =
+            ReadFor::Client { to: request.reply_to, began: cx.now, len: to - from, from_disk: from_disk.0 };
         cx.read_ahead(handle, &self.state.extents, from..to, &reader);
         cx.read(handle, parts, reader);
     }

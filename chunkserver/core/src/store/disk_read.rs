@@ -13,6 +13,8 @@ const UNREADABLE_BLOCK: [u8; BLOCK_BYTES] = [0xff; BLOCK_BYTES];
 #[derive(Clone, Debug)]
 pub struct DiskRead {
     pub class: Class,
+    /// Whether it passes the page cache, which would hide damage on the disk.
+    pub is_direct: bool,
     offset: u64,
     len: u32,
     /// The data read so far in the block-by-block retry. `None` until the first attempt has failed.
@@ -23,7 +25,7 @@ impl DiskRead {
     /// A read of whole blocks.
     pub fn new(offset: u64, len: u32, class: Class) -> DiskRead {
         assert!((len as usize).is_multiple_of(BLOCK_BYTES));
-        DiskRead { class, offset, len, retried_data: None }
+        DiskRead { class, is_direct: class == Class::Scrub, offset, len, retried_data: None }
     }
 
     /// What to read next: offset and length.

@@ -453,7 +453,7 @@ impl Store {
         pages.dedup();
         for key in pages {
             pending += 1;
-            self.load_page(key, job, class.for_pages(), out);
+            self.load_page(key, job, class, out);
         }
 
         // More reads can wait for a seeking disk than the cache has pages.
@@ -518,11 +518,14 @@ impl Store {
         missing
     }
 
-    fn load_page(&mut self, key: crc::PageKey, job: u64, class: Class, out: &mut Outbox) {
+    fn load_page(&mut self, key: crc::PageKey, job: u64, reader: Class, out: &mut Outbox) {
+        let class = reader.for_pages();
         let waiters = self.page_waiters.entry(key).or_default();
         waiters.push(job);
         if waiters.len() == 1 {
-            self.submit_read(key.segment, page_read(key, class), ReadPurpose::Page(key), out);
+            let mut read = page_read(key, reader);
+            read.class = class;
+            self.submit_read(key.segment, read, ReadPurpose::Page(key), out);
         } else if self.queue.is_seeking() {
             for (token, (_, op)) in &self.ops {
                 if let PendingOp::Read(read, ReadPurpose::Page(page)) = op
@@ -583,10 +586,11 @@ impl Store {
     fn submit_read(&mut self, segment: u32, read: DiskRead, of: ReadPurpose, out: &mut Outbox) {
         let (offset, len) = read.next_range();
         let class = read.class;
-        // The page cache would hide damage on the disk from the scrub.
-        let is_direct = class == Class::Scrub;
-        let kind =
-            if is_direct { DiskKind::ReadDirect { offset, len } } else { DiskKind::Read { offset, len } };
+        let kind = if read.is_direct {
+            DiskKind::ReadDirect { offset, len }
+        } else {
+            DiskKind::Read { offset, len }
+        };
         self.submit(FileRef::Extents(segment), kind, PendingOp::Read(read, of), class, out);
     }
 

@@ -59,6 +59,8 @@ impl Sources {
 pub(super) enum GatherFor {
     /// The read of a client with this number.
     Client(u64),
+    /// The same for an audit, which reads the disk itself.
+    Audit(u64),
     /// Another store, and the number of its request.
     Peer(StoreId, u64),
     /// A conversion that computes a label. Like a build, it matches the result by the gather's number.
@@ -461,7 +463,8 @@ fn read_local(number: u64, position: usize, gather: &Gather, chunks: &Chunks, cx
     // Zeros follow the end of a replica.
     let end = (from + len).min(length);
     let extents = if from < end { state.extents.range(from, end) } else { vec![] };
-    let reader = ReadFor::Gather { number, position };
+    let reader =
+        ReadFor::Gather { number, position, from_disk: matches!(gather.purpose, GatherFor::Audit(_)) };
     cx.read_ahead(state.config.handle, &state.extents, from..end, &reader);
     cx.read(state.config.handle, parts_of(extents, from, from + len), reader);
     true

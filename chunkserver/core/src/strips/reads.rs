@@ -81,6 +81,7 @@ impl ClientReads {
     pub fn begin_local_strip(
         &mut self,
         ReadRequest { reply_to, offset, len }: ReadRequest,
+        from_disk: bool,
         config: &CodedConfig,
         gathers: &mut Gathers,
         chunks: &Chunks,
@@ -100,7 +101,8 @@ impl ClientReads {
             return cx.reply(reply_to, refused(Code::Corrupt, handle));
         }
         let number = cx.store.next_nonce();
-        gathers.begin(range, Sources::OneStore(cx.id), GatherFor::Client(number), chunks, cx);
+        let purpose = if from_disk { GatherFor::Audit(number) } else { GatherFor::Client(number) };
+        gathers.begin(range, Sources::OneStore(cx.id), purpose, chunks, cx);
         self.0.insert(number, WaitingRead::OwnStrip(reply_to));
     }
 

@@ -280,7 +280,13 @@ impl Script {
                 let piece = Piece::of(&data);
                 ClientChunk::Push { request, handle, index: 0, total, chain, piece }
             }
-            (_, Some("read")) => ClientChunk::Read { handle, offset: 0, len: 1000, stale: false },
+            (_, Some("read")) => ClientChunk::Read {
+                handle,
+                offset: 0,
+                len: 1000,
+                stale: false,
+                from_disk: Default::default(),
+            },
             (_, Some("settle")) => ClientChunk::Settle { handle },
             (_, Some("seal")) => ClientChunk::Seal { handle },
             (_, Some("truncate")) => ClientChunk::Truncated { handle, within: true },

@@ -8,8 +8,9 @@ use crate::support::wait::until;
 use crate::tools::private_keys::private_keys_in;
 use common::FileId;
 use common::wire::access::{Rights, Role};
+use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 fn cat(c: &TestCluster, path: &str) -> String {
@@ -187,4 +188,67 @@ fn stores_do_not_follow_a_master_that_was_started_from_an_old_copy_of_its_direct
     until("the newest state is not followed", || cat(&c, "/since") == "/since");
     put(&c, "/later");
     assert_eq!(cat(&c, "/later"), "/later");
+}
+
+/// A period within which a test begins and ends.
+const LONG_PERIOD: &str = "365d";
+
+fn scheduled(c: &TestCluster, dir: &Path, period: &str) -> std::process::Output {
+    c.cairn(&["--json", "admin", "backup", dir.to_str().unwrap(), "--every", period, "--keep", "2"])
+}
+
+fn is_late(c: &TestCluster) -> bool {
+    String::from_utf8(c.cairn(&["admin", "health"]).stdout).unwrap().contains("BACKUP_LATE")
+}
+
+/// Runs `cairn admin backup --check` without a cluster. Returns its error.
+fn check(file: &Path) -> Result<(), String> {
+    let args = ["--cluster", "/no/such/cluster", "admin", "backup", "--check"];
+    let out = Command::new(cairn()).args(args).arg(file).output().unwrap();
+    if out.status.success() { Ok(()) } else { Err(String::from_utf8(out.stderr).unwrap()) }
+}
+
+#[test]
+fn scheduled_backups_replace_the_oldest_and_are_missed_when_they_stop() {
+    let c = TestCluster::start(1, 1);
+    let dir = c.cluster.dir().join("backups");
+    let status = || serde_json::from_slice::<Value>(&c.cairn(&["--json", "admin", "status"]).stdout).unwrap();
+    let made = |period| {
+        let out = scheduled(&c, &dir, period);
+        assert!(out.status.success(), "{out:?}");
+        let said: Value = serde_json::from_slice(&out.stdout).unwrap();
+        (said["made"] == true).then(|| PathBuf::from(said["file"].as_str().unwrap()))
+    };
+
+    let refused = scheduled(&c, &dir, "1s");
+    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("must exist"));
+    until("a schedule that has never worked is not missed", || is_late(&c));
+    assert!(status()["backup_age_ms"].is_null());
+
+    std::fs::create_dir(&dir).unwrap();
+    std::fs::write(dir.join("notes"), "of the user").unwrap();
+    let abandoned = std::fs::File::create(dir.join(".cairn-backup-killed")).unwrap();
+    abandoned.set_modified(std::time::UNIX_EPOCH).unwrap();
+    let first = made(LONG_PERIOD).expect("the first backup is due");
+    assert_eq!(made(LONG_PERIOD), None, "this period has its backup");
+    assert!(!is_late(&c) && status()["backup_age_ms"].is_u64());
+
+    let mut later = vec![];
+    until("no further backups are due", || {
+        later.extend(made("1s"));
+        later.dedup();
+        later.len() == 3
+    });
+    let mut left: Vec<_> = std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    left.sort();
+    assert_eq!(left, [later[1].clone(), later[2].clone(), dir.join("notes")], "{first:?} was the oldest");
+
+    assert_eq!(check(&later[2]), Ok(()));
+    let whole = std::fs::read(&later[1]).unwrap();
+    std::fs::write(&later[1], &whole[..whole.len() - 1]).unwrap();
+    assert!(check(&later[1]).unwrap_err().contains("damaged or incomplete"));
+
+    until("the end of the backups is not noticed", || is_late(&c));
+    c.ok(&["admin", "backup", "--end-schedule"]);
+    assert!(!is_late(&c) && status()["backup_period_ms"].is_null());
 }

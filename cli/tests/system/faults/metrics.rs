@@ -191,6 +191,7 @@ fn all_processes_export_the_metrics_of_the_table_and_each_moves() {
     all.iter().for_each(|addr| scrapes.add(addr));
     run(&c, &["mkdir", "/source"]);
     run(&c, &["mirror", "/source", "/copy"]);
+    run(&c, &["admin", "backup", c.cluster.dir().join("backup").to_str().unwrap()]);
     load(&c, 0);
     all.iter().for_each(|addr| scrapes.add(addr));
 

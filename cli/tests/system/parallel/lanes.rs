@@ -86,8 +86,13 @@ fn burst(stream: &mut TcpStream, rng: &mut StdRng, cluster: ClusterId, chunk: &C
         let at: usize = rng.random_range(0..data.len() - len);
         let bytes = &data[at..at + len];
         if rng.random_bool(0.5) {
-            let read =
-                ClientChunk::Read { handle: chunk.handle, offset: at as u64, len: len as u32, stale: false };
+            let read = ClientChunk::Read {
+                handle: chunk.handle,
+                offset: at as u64,
+                len: len as u32,
+                stale: false,
+                from_disk: Default::default(),
+            };
             frames.extend(wire::frame(cluster, number, chunk.epoch.0, &read, 0));
             reads.insert(number, bytes);
             continue;

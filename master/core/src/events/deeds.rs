@@ -4,6 +4,7 @@ use crate::{Metadata, Need, ROOT, describe, paths_of_directories};
 use common::units::{format_age, format_bytes, printable};
 use common::wire::access::{AccessRequest, Applicant, Role};
 use common::wire::caps::{Cap, CapRequest, Capped};
+use common::wire::client_master::backups::BackupChange;
 use common::wire::client_master::snapshots::{Adoption, MirrorEvent, SnapshotChange};
 use common::wire::client_master::{MasterChange, MasterRequest, Mutation, Policy, Quota};
 use common::wire::erasure::ErasurePolicy;
@@ -308,6 +309,12 @@ fn mutation_action(mutation: &Mutation) -> Option<AuditedAction> {
         Mutation::AcceptSize { voters: Some(_) } => action("SIZE", "", ACCEPT, "the size of the cluster"),
         Mutation::AcceptSize { voters: None } => {
             action("SIZE", "", END, "the acceptance of the cluster's size")
+        }
+        Mutation::Backups(BackupChange::Schedule { period_ms }) => {
+            action("BACKUP_SCHEDULE", "", SET, format!("the period of backups to {}", format_age(*period_ms)))
+        }
+        Mutation::Backups(BackupChange::EndSchedule) => {
+            action("BACKUP_SCHEDULE", "", END, "the schedule of backups")
         }
         Mutation::DeclareLost { store } => action("STORE_LOST", store, DECLARE, format!("{store} lost")),
         Mutation::Forget { store } => {

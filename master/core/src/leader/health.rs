@@ -5,6 +5,7 @@
 //!
 //! `HealthCheck::findings` calls every check. The kinds of problems are a table in `common/src/problem.rs`.
 
+mod backups;
 pub(crate) mod conditions;
 pub mod findings;
 mod flapping;
@@ -274,6 +275,7 @@ impl<'a> HealthCheck<'a> {
         problems.extend(snapshots::stopped_transfers(self.state, view));
         problems.extend(snapshots::many_snapshots(self.state, view));
 
+        problems.extend(backups::late_backup(self.state, view));
         problems.extend(self.late_scrubs(view));
         problems.extend(self.mixed_versions(view));
         problems.extend(self.few_racks_problem(view));

@@ -242,6 +242,10 @@ impl Mutations<'_> {
                 self.storage.stores_mut().accept_size(size);
                 Ok(MasterReply::Done)
             }
+            Mutation::Backups(change) => {
+                self.history.change_backups(*change, now);
+                Ok(MasterReply::Done)
+            }
             Mutation::DeclareLost { store } => self.storage.stores_mut().declare_lost(*store),
             Mutation::Forget { store } => self.storage.stores_mut().forget(self.step.rules, *store),
             Mutation::BeginLocks { holder, name } => self.sharing.locks_mut().add_holder(*holder, name),

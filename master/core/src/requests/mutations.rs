@@ -10,6 +10,7 @@ use crate::views::limits::{
 };
 use common::fence::is_holder_fence;
 use common::limits::{CLAIM_RANGES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
+use common::wire::client_master::backups::BackupChange;
 use common::wire::client_master::snapshots::{SnapshotChange, is_snapshot_of_mirror};
 use common::wire::client_master::{
     ACL_XATTRS, Condition, Conditional, Mutation, NameChange, ORPHANS_MAX, PUNCH_CHUNKS_MAX, REPORT_FILES_MAX,
@@ -352,6 +353,11 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
         Mutation::MaintainMaster { .. } => not_for_limited(Need::Admin).requires(Feature::MasterMaintenance),
         Mutation::DrainStore { .. } => not_for_limited(Need::Admin).requires(Feature::StoreDrains),
         Mutation::Drain { .. } | Mutation::Maintain { .. } => not_for_limited(Need::Admin),
+        Mutation::Backups(change) => not_for_limited(Need::ChangeMembers)
+            .requires(Feature::BackupRecords)
+            .invalid_if(*change == BackupChange::Schedule { period_ms: 0 }, "a schedule needs a period")
+            .event(!matches!(change, BackupChange::Made { .. }))
+            .also_on_full_disk(),
         Mutation::AcceptSize { .. } => not_for_limited(Need::Admin).requires(Feature::AcceptSize),
         Mutation::DeclareLost { .. } | Mutation::Forget { .. } => {
             not_for_limited(Need::Admin).also_on_full_disk()

@@ -125,6 +125,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         | MasterRequest::Loss { .. }
         | MasterRequest::Remaining { .. }
         | MasterRequest::Scrubs
+        | MasterRequest::BackupStatus
         | MasterRequest::Minutes
         | MasterRequest::Trends
         | MasterRequest::FiguresOf { .. }

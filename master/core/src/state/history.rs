@@ -1,6 +1,6 @@
 //! `History` owns the snapshots, the rules for how long they stay, and the forks of chunks that are being
 //! made for snapshots and clones. `views::trees` reads it together with the live tree, and `ops::snapshots`
-//! changes it together with the chunks.
+//! changes it together with the chunks. It also records the last backup of the state.
 
 pub(crate) mod clones;
 pub(crate) mod restore;
@@ -9,6 +9,7 @@ pub(crate) mod snapshots;
 
 use clones::PendingClone;
 use common::ChunkHandle;
+use common::wire::client_master::backups::{BackupChange, BackupRecord};
 use imbl::OrdMap;
 use retention::Retention;
 use snapshots::Snapshots;
@@ -20,6 +21,7 @@ pub struct History {
     retention: Retention,
     /// Unfinished clones, by the handle of the fork.
     clones: OrdMap<ChunkHandle, PendingClone>,
+    backups: BackupRecord,
 }
 
 impl History {
@@ -29,6 +31,7 @@ impl History {
             snapshots: Snapshots::restore(tables),
             retention: Retention::default(),
             clones: OrdMap::new(),
+            backups: BackupRecord::default(),
         }
     }
 
@@ -50,6 +53,14 @@ impl History {
 
     pub(crate) fn clones(&self) -> &OrdMap<ChunkHandle, PendingClone> {
         &self.clones
+    }
+
+    pub fn backups(&self) -> BackupRecord {
+        self.backups
+    }
+
+    pub(crate) fn change_backups(&mut self, change: BackupChange, wall_ns: i64) {
+        self.backups.apply(change, wall_ns);
     }
 
     /// Drops unfinished forks and clones after a recovery, and skips numbers of snapshots.

@@ -24,6 +24,7 @@ use crate::{AuthorityKey, Chunk, CodingJob, Inode, RepairAttempt, StoreRecord};
 use bincode::{Decode, Encode};
 use common::wire::caps::{Cap, Capped};
 use common::wire::chunk_master::StoreDetails;
+use common::wire::client_master::backups::BackupRecord;
 use common::wire::client_master::{Policy, Quota};
 use common::wire::erasure::ErasurePolicy;
 use common::wire::figures::MinuteLoad;
@@ -283,6 +284,8 @@ pub(crate) enum Part {
     SilentHolders(Vec<(ClientId, ())>),
     LapsedHolders(Vec<(ClientId, LapsedHolder)>),
     LapsedClaims(Vec<((Lockable, ClientId), Claim)>),
+    /// Absent before `Feature::BackupRecords`.
+    Backups(BackupRecord),
 }
 
 pub(crate) fn rows_of<'a, K: Clone + 'a, V: 'a>(

@@ -1,5 +1,6 @@
 //! Counts of live replicas, and spreading replicas over racks.
 
+mod backups;
 mod next_failure;
 mod problems;
 mod quotas;

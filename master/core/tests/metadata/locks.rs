@@ -250,6 +250,16 @@ fn a_silent_client_gets_the_claims_back_that_nobody_has_taken() {
 }
 
 #[test]
+fn a_claim_that_another_program_has_found_free_does_not_return() {
+    let files = [of(5, false), of(6, false)];
+    let mut d = Driver::new();
+    let holder = holder_of(&mut d, 1, &files);
+    fall_silent(&mut d, holder);
+    d.apply(Command::ForgetLapsedClaims { of: files[0] });
+    assert_eq!(reclaim(&mut d, holder), Ok((fence::next_holder(holder), files[1..].into())));
+}
+
+#[test]
 fn an_evicted_client_gets_no_claim_back_whenever_the_eviction_comes() {
     for evicted_before in 0..4 {
         let mut d = Driver::new();

@@ -79,6 +79,12 @@ fn tiles(found: &ClusterReport) -> Markup {
                 h2 { "Healthy masters" }
                 (count(masters, found.masters.len()))
                 @if let Some(leader) = found.leader { p.note { "m" (leader) " leads" } }
+                @if let Some(backups) = found.backups {
+                    p.note {
+                        @if let Some(ms) = backups.record.age_ms(backups.now_ns) { "Backed up " (age(ms)) " ago" }
+                        @else { "No backup is known" }
+                    }
+                }
             }
             section {
                 h2 { "Disks up" }

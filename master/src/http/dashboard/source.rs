@@ -211,6 +211,11 @@ impl DataSource {
                 _ => vec![],
             };
 
+        let backups = match self.part("the last backup", MasterRequest::BackupStatus, &mut gaps).await {
+            Some(MasterReply::BackupStatus(status)) => Some(status),
+            _ => None,
+        };
+
         let largest_entries = match last.largest_entries.get() {
             Some(largest) => largest,
             None => last
@@ -243,6 +248,7 @@ impl DataSource {
             restricted: Some(restricted),
             repairs: (items, count),
             erasure,
+            backups,
         })
     }
 

@@ -7,6 +7,7 @@ use common::load::Load;
 use common::problem::{ProblemCode, Subject};
 use common::wire::StoreInfo;
 use common::wire::chunk_master::StoreDetails;
+use common::wire::client_master::backups::BackupStatus;
 use common::wire::client_master::snapshots::MirrorStatus;
 use common::wire::client_master::{QuotaItem, RepairItem, SnapshotInfo};
 use common::wire::erasure::ErasureReport;
@@ -90,6 +91,7 @@ pub struct ClusterReport {
     pub repairs: (Vec<RepairItem>, u64),
     /// Erasure-coded data, and the chunks that wait for conversion.
     pub erasure: ErasureReport,
+    pub backups: Option<BackupStatus>,
 }
 
 /// The parts of a report that have names of files and clients.

@@ -97,7 +97,13 @@ fn one_readable_copy_of_a_checksum_page_is_enough() {
 fn data_that_cannot_be_read_once_is_not_corrupt() {
     let old = bytes(700, OLD);
     let mut one = with_second_page(&old);
-    let msg = ClientChunk::Read { handle: ChunkHandle(4), offset: 0, len: OLD as u32 / 2, stale: false };
+    let msg = ClientChunk::Read {
+        handle: ChunkHandle(4),
+        offset: 0,
+        len: OLD as u32 / 2,
+        stale: false,
+        from_disk: Default::default(),
+    };
     one.replies.clear();
     one.step(Input::Client { conn: 1, request: 1, epoch: Epoch(0), snapshot: 0, msg, data: Bytes::new() });
     one.settle_with_errors(2 * PAIR..u64::MAX, 1);

@@ -72,6 +72,27 @@ fn a_pass_without_a_fixed_end_misses_damage() {
 }
 
 #[test]
+fn only_an_audit_reads_past_the_cache() {
+    for from_disk in [false, true] {
+        let mut one = fresh();
+        one.write(1, None, &bytes(1, 100_000));
+        one.checkpoint();
+        let from_disk = common::wire::Late(from_disk);
+        let msg = ClientChunk::Read { handle: ChunkHandle(1), offset: 0, len: 8192, stale: false, from_disk };
+        one.step(Input::Client {
+            conn: 1,
+            request: 1,
+            epoch: Epoch(0),
+            snapshot: 0,
+            msg,
+            data: Bytes::new(),
+        });
+        let is_direct = |op: &DiskOp| matches!(op.kind, DiskKind::ReadDirect { len: 8192, .. });
+        assert_eq!(one.asks.iter().any(is_direct), from_disk.0);
+    }
+}
+
+#[test]
 fn the_scrub_reads_a_fast_disk_past_the_cache() {
     let mut one = fresh();
     one.write(1, None, &bytes(1, 100_000));

@@ -35,7 +35,13 @@ fn large_writes_that_have_arrived_share_a_commit() {
 fn a_store_that_leaves_refuses_the_reads_that_wait_for_its_disk() {
     let mut one = seeking();
     one.read(1, 0, 4096).unwrap();
-    let msg = ClientChunk::Read { handle: ChunkHandle(1), offset: 8192, len: 4096, stale: false };
+    let msg = ClientChunk::Read {
+        handle: ChunkHandle(1),
+        offset: 8192,
+        len: 4096,
+        stale: false,
+        from_disk: Default::default(),
+    };
     one.step(Input::Client { conn: 1, request: 0, epoch: Epoch(0), snapshot: 0, msg, data: Bytes::new() });
     assert!(one.replies.is_empty());
 

@@ -96,7 +96,13 @@ async fn frames_stay_whole_and_in_order(near: bool, by_tls: bool) {
             let payload = content(sender, n);
             let (a, b) = payload.split_at(10);
             let payload = vec![Bytes::copy_from_slice(a), Bytes::copy_from_slice(b)];
-            let question = ClientChunk::Read { handle: ChunkHandle(n), offset: 0, len: 0, stale: false };
+            let question = ClientChunk::Read {
+                handle: ChunkHandle(n),
+                offset: 0,
+                len: 0,
+                stale: false,
+                from_disk: Default::default(),
+            };
             conn.send(&question, 0, payload).await.expect("it is sent");
         }
     }

@@ -41,6 +41,7 @@ impl HistoryBuilder {
             Part::PendingFork(list) => self.snapshots.pending_forks.extend(list),
             Part::ForkStores(list) => self.snapshots.fork_stores.extend(list),
             Part::Clones(list) => self.history.clones.extend(list),
+            Part::Backups(record) => self.history.backups = record,
             Part::SnapshotMarks(list) => self.history.retention.restore_marks(list),
             Part::DirectoryPlans(list) => self.history.retention.restore_plans(list),
             Part::TagsDiff(list) => {
