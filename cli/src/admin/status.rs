@@ -339,6 +339,7 @@ mod tests {
             health: None,
             security: None,
             erasure: None,
+            backups: None,
             refusal: None,
         };
         let (problems, notes) = seen(&leader).find_problems(None);

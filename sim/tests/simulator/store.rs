@@ -11,6 +11,7 @@ use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX};
 use common::wire::chunk_chunk::{Origin, Peer, WriteOp};
 use common::wire::chunk_master::ReplicaRemoval;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
+use common::wire::strips::StripMessage;
 use common::wire::{ChunkConfig, Piece};
 use common::*;
 use rand::rngs::StdRng;
@@ -39,6 +40,8 @@ struct One {
     truncated: std::collections::BTreeMap<u64, u64>,
     /// Refusals of another primary's writes.
     refused: Vec<Code>,
+    /// What the store has sent to others about strips.
+    strip_messages: Vec<StripMessage>,
     /// Whether the invariants are checked after each step. That takes too long with thousands of chunks.
     checks: bool,
 }
@@ -76,6 +79,7 @@ impl One {
             deleted: vec![],
             truncated: Default::default(),
             refused: vec![],
+            strip_messages: vec![],
             checks: true,
         };
         one.renew(0, vec![]);
@@ -140,6 +144,7 @@ impl One {
                     self.step(Input::MasterAnswer { handle: ask.handle, number: ask.number, answer });
                 }
                 Output::Peer { msg: Peer::ApplyRefused { code, .. }, .. } => self.refused.push(code),
+                Output::Peer { msg: Peer::Strips(msg), .. } => self.strip_messages.push(msg),
                 Output::Failed(why) => panic!("{why}"),
                 _ => {}
             }

@@ -2,24 +2,84 @@
 
 use super::*;
 use crate::seeds::seeds;
+use common::checksum::Crc64;
+use common::wire::strips::{BuildSource, JobPart, JobRole, Label};
 
 const PERIOD_MS: u64 = 10_000;
 /// New chunks come four times as fast as the scrub reads.
 const TURNOVER_MS: u64 = 200;
 const WAKES_PER_TURNOVER: u64 = 10;
-const OLD_CHUNKS: u64 = 4;
+/// The last of these is coded.
+const OLD_CHUNKS: u64 = 5;
+const CHUNK_BYTES: usize = 25 * 4096;
 const RECENT_CHUNKS: u64 = 6;
 
 fn scrubbing(incarnation: u64) -> StoreConfig {
     StoreConfig { scrub_period_s: PERIOD_MS / 1000, ..config(incarnation) }
 }
 
-/// Damages a block of an old chunk at a random time. Returns whether the scrub finds it within two periods.
-fn is_damage_found(seed: u64) -> bool {
+impl One {
+    /// Has the store build the first strip of a chunk, and plays the primary for it.
+    fn build_strip(&mut self, n: u64, data: &[u8]) -> ChunkHandle {
+        let handle = ChunkHandle(n);
+        let epoch = Epoch::first(0);
+        let primary = StoreId(2);
+        let code = ErasureCode::from_number(0x22).expect("two data strips and two of parity");
+        let mut crc = Crc64::default();
+        crc.add(data);
+        let last = (Origin { epoch, incarnation: 1 }, Serial(1));
+        let label = Label { code, length: 2 * data.len() as u32, epoch, last, crcs: vec![crc.value(); 4] };
+
+        let stores = [1, 2, 3, 4].map(StoreId).into();
+        let role = JobRole::Build {
+            position: Some(0),
+            stores,
+            source: BuildSource::Primary(primary),
+            is_urgent: true,
+        };
+        let mut answer = HeartbeatAnswer::extending(SessionId(1), self.now, u64::MAX, ChunkHandle(0));
+        answer.jobs = vec![JobPart { handle, epoch, role }];
+        self.step(Input::HeartbeatAnswered(answer));
+        for _ in 0..100 {
+            self.step(Input::Wake);
+            for asked in std::mem::take(&mut self.strip_messages) {
+                let (msg, data) = match asked {
+                    StripMessage::Read { nonce, offset, len, .. } => {
+                        let data = &data[offset as usize..][..len as usize];
+                        (StripMessage::Data { nonce, position: 0, piece: Ok(Piece::of(data)) }, data)
+                    }
+                    // The payload is an empty list of replies.
+                    _ => (
+                        StripMessage::Label { handle, label: label.clone(), answers: Piece::of(&[0]) },
+                        &[0][..],
+                    ),
+                };
+                let data = Bytes::copy_from_slice(data);
+                self.step(Input::Peer { from: primary, snapshot: 0, msg: Peer::Strips(msg), data });
+            }
+            self.settle();
+            if !self.node.blocks_of(handle.strip(0)).is_empty() {
+                return handle.strip(0);
+            }
+        }
+        panic!("the strip is not built");
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Victim {
+    Replica,
+    Strip,
+}
+
+/// Damages a random block of old data at a random time. Returns whether the scrub finds it within two periods:
+/// the rest of the present pass, and the next one.
+fn is_damage_found(seed: u64, victim: Victim) -> bool {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut one = One::open(scrubbing(1), empty_disk(&scrubbing(1))).expect("an empty store opens");
-    let data = bytes(seed, 100_000);
-    (1..=OLD_CHUNKS).for_each(|n| one.write(n, None, &data));
+    let data = bytes(seed, CHUNK_BYTES);
+    (1..OLD_CHUNKS).for_each(|n| one.write(n, None, &data));
+    let strip = one.build_strip(OLD_CHUNKS, &data);
     one.checkpoint();
 
     let period = PERIOD_MS / TURNOVER_MS;
@@ -31,9 +91,14 @@ fn is_damage_found(seed: u64) -> bool {
             one.delete(OLD_CHUNKS + round - RECENT_CHUNKS);
         }
         if round == damaged_at {
-            // Not the first chunk, which `One` reads at each start, before it has the cursor.
-            let blocks = &one.node.blocks_of(ChunkHandle(rng.random_range(2..=OLD_CHUNKS)))[0];
-            one.disk.flip_bit(FileRef::Extents(blocks.segment), u64::from(blocks.block) * 4096, 0);
+            let handle = match victim {
+                // Not the first chunk, which `One` reads at each start, before it has the cursor.
+                Victim::Replica => ChunkHandle(rng.random_range(2..OLD_CHUNKS)),
+                Victim::Strip => strip,
+            };
+            let blocks = &one.node.blocks_of(handle)[0];
+            let block = blocks.block + rng.random_range(0..blocks.count);
+            one.disk.flip_bit(FileRef::Extents(blocks.segment), u64::from(block) * 4096, 0);
         }
         for wake in 1..=WAKES_PER_TURNOVER {
             one.now = one.now.max(began + Span::from_ms(wake * TURNOVER_MS / WAKES_PER_TURNOVER));
@@ -58,7 +123,9 @@ fn is_damage_found(seed: u64) -> bool {
 #[test]
 fn damage_of_old_data_is_found_while_new_data_arrives() {
     for seed in seeds(5) {
-        assert!(is_damage_found(seed), "SEED={seed}");
+        for victim in [Victim::Replica, Victim::Strip] {
+            assert!(is_damage_found(seed, victim), "SEED={seed}: {victim:?}");
+        }
     }
 }
 
@@ -66,9 +133,9 @@ fn damage_of_old_data_is_found_while_new_data_arrives() {
 #[cfg(debug_assertions)]
 fn a_pass_without_a_fixed_end_misses_damage() {
     mutant::switch::set(Some(Mutant::EndlessScrub));
-    let is_found = is_damage_found(0);
+    let found = [Victim::Replica, Victim::Strip].map(|victim| is_damage_found(0, victim));
     mutant::switch::set(None);
-    assert!(!is_found);
+    assert_eq!(found, [false; 2]);
 }
 
 #[test]
