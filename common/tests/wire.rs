@@ -146,6 +146,14 @@ fn lacks_late_field(message: &dyn Any) -> bool {
     {
         return late.0.fences_and_table.0.1.0.is_none();
     }
+    if let Some(ClientChunk::Read { from_disk, .. } | ClientChunk::ReadStrip { from_disk, .. }) =
+        message.downcast_ref()
+    {
+        return !from_disk.0;
+    }
+    if let Some(LimitedRequest { request, .. }) = message.downcast_ref() {
+        return lacks_late_field(request);
+    }
     if let Some(MasterRequest::Activity(activity)) = message.downcast_ref() {
         return activity.waits == Late::default();
     }

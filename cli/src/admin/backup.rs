@@ -56,7 +56,11 @@ pub fn check(path: &Path, json: bool) -> anyhow::Result<()> {
     let (mut object, text) = describe(path, path.metadata()?.len(), &made);
     object["files"] = files.into();
     object["chunks"] = chunks.into();
-    let counts = format!("{} and {}", plural(files, "file", "files"), plural(chunks, "chunk", "chunks"));
+    let counts = format!(
+        "{}, and {}",
+        plural(files, "file or directory", "files and directories"),
+        plural(chunks, "chunk", "chunks")
+    );
     print_as(json, &object, format!("{text}\nthe backup is whole, with {counts}"));
     Ok(())
 }

@@ -370,7 +370,7 @@ pub enum Admin {
     /// So a timer can run it often, and on each master. Health then reports BACKUP_LATE if they stop.
     ///
     /// JSON: `file`, `bytes`, `cluster`, `taken_ns`, `term`, `applied`. With --check also `files` and `chunks`.
-    /// With --every also `made` and `deleted`; if nothing is due, it has only these and `file`.
+    /// With --every also `made` (false: the file existed) and `deleted` (names).
     #[command(after_help = "Examples:
   cairn admin backup /backup/cairn-$(date +%F)
   cairn admin backup /var/backups/cairn --every 1d --keep 14

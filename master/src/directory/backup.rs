@@ -2,8 +2,8 @@
 
 use anyhow::Context;
 use master_core::Metadata;
-pub use master_core::backup::BackupHeader;
-use master_core::backup::{self, InvalidBackup, ReadBytes as ReadNext};
+use master_core::backup::{self, ReadBytes as ReadNext};
+pub use master_core::backup::{BackupHeader, InvalidBackup};
 use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;

@@ -12,6 +12,9 @@ use common::wire::client_chunk::ClientChunkReply;
 use common::{ChunkHandle, Code, Epoch, Refusal, StoreId, Time};
 use std::collections::BTreeMap;
 
+/// Maximum number of waiting reads past the cache. They wait long, and must leave the places to other reads.
+const AUDIT_READS_MAX: usize = 64;
+
 /// Identifies a request between the source and the receiver of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CopyRequestId {
@@ -56,7 +59,8 @@ impl Context {
     /// Reads these parts of a chunk. If all of them are in memory, the data is sent at once.
     pub fn read(&mut self, handle: ChunkHandle, parts: Vec<Part>, reader: ReadFor) {
         if matches!(reader, ReadFor::Client { .. } | ReadFor::Gather { .. })
-            && self.store.has_too_many_reads()
+            && (self.store.has_too_many_reads()
+                || reader.class() == Class::Scrub && self.has_too_many_audits())
         {
             return self.deliver_read(handle, reader, Err(Code::Busy));
         }
@@ -65,6 +69,10 @@ impl Context {
             Some(result) => self.deliver_read(handle, reader, result),
             None => drop(self.reads.insert(job, (handle, reader))),
         }
+    }
+
+    fn has_too_many_audits(&self) -> bool {
+        self.reads.values().filter(|(_, reader)| reader.class() == Class::Scrub).count() >= AUDIT_READS_MAX
     }
 
     /// The clients whose reads wait for the disk.

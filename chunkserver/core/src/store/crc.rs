@@ -130,6 +130,12 @@ impl CrcTable {
         self.cache.get(&key).map(|(page, _)| page)
     }
 
+    /// The version of a cached page that the disk must have, too. `None` if a checkpoint is going to write it.
+    pub(super) fn settled_version(&self, key: PageKey) -> Option<u64> {
+        let is_changed = self.dirty.contains_key(&key) || self.frozen.contains_key(&key);
+        self.cached_page(key).filter(|_| !is_changed).map(|page| page.version)
+    }
+
     /// Combines a frozen page with its version on disk into the next version.
     pub fn merge_frozen(&mut self, key: PageKey, base: &Page) -> Page {
         let dirty = self.frozen.get_mut(&key).expect("the checkpoint writes frozen pages only");

@@ -224,6 +224,12 @@ enum ReadPurpose {
     /// A checksum page, for the jobs that wait for it.
     Page(crc::PageKey),
     CheckpointPage(crc::PageKey),
+    /// A checksum page that is in memory in this version, and would be missed only after a restart.
+    CachedPage {
+        job: u64,
+        key: crc::PageKey,
+        version: u64,
+    },
 }
 
 /// Blocks without references that a read in progress may still touch.
@@ -455,6 +461,9 @@ impl Store {
             pending += 1;
             self.load_page(key, job, class, out);
         }
+        if class == Class::Scrub {
+            pending += self.check_cached_pages(&parts, job, out);
+        }
 
         // More reads can wait for a seeking disk than the cache has pages.
         let pinned_pages: Vec<_> =
@@ -462,6 +471,17 @@ impl Store {
         self.crcs.pin(&pinned_pages);
         self.reads.insert(job, ReadJob { parts, pending_ops: pending, pinned_pages, ..ReadJob::default() });
         job
+    }
+
+    /// Reads the cached checksum pages of these parts from the disk. Returns their number.
+    fn check_cached_pages(&mut self, parts: &[Part], job: u64, out: &mut Outbox) -> usize {
+        let settled = |key| Some((key, self.crcs.settled_version(key)?));
+        let pages: BTreeMap<_, _> = parts.iter().flat_map(pages_of).filter_map(settled).collect();
+        for (&key, &version) in &pages {
+            let purpose = ReadPurpose::CachedPage { job, key, version };
+            self.submit_read(key.segment, page_read(key, Class::Scrub), purpose, out);
+        }
+        pages.len()
     }
 
     /// Takes the result of a read if none of its disk operations are pending. A read from memory needs none.
@@ -821,6 +841,14 @@ impl Store {
                     events.extend(self.on_read_op_done(job));
                 }
                 events
+            }
+            ReadPurpose::CachedPage { job, key, version } => {
+                let is_damaged =
+                    Page::decode_pair(&data, key.number).is_none_or(|page| page.version < version);
+                if let Some(read) = self.reads.get_mut(&job).filter(|_| is_damaged) {
+                    read.error = Some(Code::Corrupt);
+                }
+                self.on_read_op_done(job)
             }
             ReadPurpose::CheckpointPage(key) => {
                 let page = Page::decode_pair(&data, key.number);

@@ -59,7 +59,7 @@ impl Sources {
 pub(super) enum GatherFor {
     /// The read of a client with this number.
     Client(u64),
-    /// The same for an audit, which reads the disk itself.
+    /// The read of an audit with this number, which passes the page cache.
     Audit(u64),
     /// Another store, and the number of its request.
     Peer(StoreId, u64),

@@ -7,7 +7,8 @@ use super::{PARTIAL_PREFIX, describe, write};
 use crate::support::output::{eprint_line, print_as, printable_path};
 use anyhow::{Context, ensure};
 use chrono::{DateTime, NaiveDateTime};
-use client::{BackupChange, BackupSchedule, BackupStatus, Client};
+use client::{BackupChange, BackupStatus, Client};
+use master::backup::{BackupHeader, InvalidBackup};
 use serde_json::json;
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -20,50 +21,54 @@ const NOT_RECORDED: &str =
     "the masters watch backups only from state machine version 16 on: finish their upgrade";
 
 pub async fn run(client: &Client, dir: &Path, period_ms: u64, keep: usize, json: bool) -> anyhow::Result<()> {
-    let BackupStatus { cluster, now_ns, record } =
-        client.admin().backup_status().await?.context(NOT_RECORDED)?;
-    // The masters learn of the schedule first, so that they also miss a backup that never succeeds.
-    if record.schedule.is_none_or(|known| known.period_ms != period_ms)
+    // The time is asked for afterwards, so that only a wrong clock can have made a file with a later name.
+    let names = names_in(dir);
+    let status = client.admin().backup_status().await?.context(
+        "no backup was made, since the leading master is of an earlier version: upgrade it, or leave out --every",
+    )?;
+    let known = status.record.schedule;
+    // The masters also miss a backup that never succeeds. But only a success makes them more patient.
+    if known.is_none_or(|known| known.period_ms > period_ms)
         && !client.admin().record_backups(BackupChange::Schedule { period_ms }).await?
     {
         eprint_line(format_args!("cairn: {NOT_RECORDED}"));
     }
-    let schedule = BackupSchedule {
-        period_ms,
-        began_ns: now_ns,
-        last_ns: record.schedule.and_then(|known| known.last_ns),
-    };
-    let start_ns = schedule.period_start_ns(now_ns);
-    let prefix = format!("cairn-{cluster}-");
-    let name = format!("{prefix}{}", DateTime::from_timestamp_nanos(start_ns).format(TIME_FORMAT));
-    let path = dir.join(&name);
-
-    let names = names_in(dir).with_context(|| {
+    let names = names.with_context(|| {
         format!("read the directory {}, which must exist and be writable for this user", printable_path(dir))
     })?;
-    let is_recorded = schedule.last_ns.is_some_and(|last_ns| schedule.period_start_ns(last_ns) == start_ns);
-    if is_recorded && names.contains(&name) {
-        let object = json!({"file": path.to_string_lossy(), "made": false, "deleted": []});
-        print_as(json, &object, format!("{} is the backup of this period", printable_path(&path)));
-        return Ok(());
-    }
 
     remove_abandoned(dir, &names);
-    let (bytes, made) = write(client, &path, true).await?;
-    client.admin().record_backups(BackupChange::Made { taken_ns: made.taken_ns, is_scheduled: true }).await?;
-    let deleted = surplus(names, &prefix, &name, keep);
-    for old in deleted.iter().map(|old| dir.join(old)) {
-        match std::fs::remove_file(&old) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            done => {
-                done.with_context(|| format!("the backup is made, but {} stays", printable_path(&old)))?
-            }
+    let mut series = Series::new(names, &status, period_ms);
+    let path = dir.join(&series.current);
+    let found = whole_backup(&path)?;
+    let is_new = found.is_none();
+    let mut deleted = vec![];
+    let (bytes, made) = match found {
+        Some(found) => found,
+        None => {
+            // A run that was killed may have left one too many, and so no room for the next.
+            deleted = remove(dir, series.take_surplus(keep))?;
+            write(client, &path, true).await?
         }
+    };
+    deleted.extend(remove(dir, series.take_surplus(keep - 1))?);
+
+    if known.is_some_and(|known| known.period_ms < period_ms) {
+        client.admin().record_backups(BackupChange::Schedule { period_ms }).await?;
+    }
+    if known.and_then(|known| known.last_ns) != Some(made.taken_ns) {
+        client
+            .admin()
+            .record_backups(BackupChange::Made { taken_ns: made.taken_ns, is_scheduled: true })
+            .await?;
     }
 
     let (mut object, mut text) = describe(&path, bytes, &made);
+    if !is_new {
+        text += "\nthat is the backup of this period, so no new one was made";
+    }
     deleted.iter().for_each(|old| text += &format!("\ndeleted {old}"));
-    object["made"] = true.into();
+    object["made"] = is_new.into();
     object["deleted"] = deleted.into();
     print_as(json, &object, text);
     Ok(())
@@ -91,36 +96,99 @@ fn remove_abandoned(dir: &Path, names: &[String]) {
     }
 }
 
-/// The backups to delete, so that `keep` are left with the `new` one. Those with a later name than that go
-/// first: they come from a wrong clock, and would otherwise take up places for ever.
-fn surplus(mut names: Vec<String>, prefix: &str, new: &str, keep: usize) -> Vec<String> {
-    let is_time = |rest: &str| NaiveDateTime::parse_from_str(rest, TIME_FORMAT).is_ok();
-    names.retain(|name| name != new && name.strip_prefix(prefix).is_some_and(is_time));
-    names.sort_by_cached_key(|name| (name.as_str() < new, name.clone()));
-    names.truncate((names.len() + 1).saturating_sub(keep));
-    names
+/// The size and the description of a backup, unless it is missing or damaged. A whole one is never replaced:
+/// after a restore, it can be the only one with the latest names.
+fn whole_backup(path: &Path) -> anyhow::Result<Option<(u64, BackupHeader)>> {
+    if !path.try_exists()? {
+        return Ok(None);
+    }
+    match master::backup::verify(path) {
+        Ok(made) => Ok(Some((path.metadata()?.len(), made))),
+        Err(error)
+            if matches!(error.downcast_ref(), Some(InvalidBackup::Damaged | InvalidBackup::NotABackup)) =>
+        {
+            eprint_line(format_args!("cairn: {} is damaged, and is made again", printable_path(path)));
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Deletes backups, and returns their names. Another host may have been faster.
+fn remove(dir: &Path, names: Vec<String>) -> anyhow::Result<Vec<String>> {
+    for path in names.iter().map(|name| dir.join(name)) {
+        match std::fs::remove_file(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            done => done.with_context(|| format!("delete the old backup {}", printable_path(&path)))?,
+        }
+    }
+    Ok(names)
+}
+
+/// The names of one cluster's backups in a directory.
+struct Series {
+    /// The name for the present period.
+    current: String,
+    /// The existing others, in the order in which they go. Those from the future come first, or they would take
+    /// up places for ever.
+    others: Vec<String>,
+}
+
+impl Series {
+    fn new(mut names: Vec<String>, status: &BackupStatus, period_ms: u64) -> Series {
+        let prefix = format!("cairn-{}-", status.cluster);
+        let name_at = |ns| format!("{prefix}{}", DateTime::from_timestamp_nanos(ns).format(TIME_FORMAT));
+        // Periods are counted from 1970, so that all hosts agree on them.
+        let current = name_at(status.now_ns - status.now_ns.rem_euclid(period_ms as i64 * 1_000_000));
+        let now = name_at(status.now_ns);
+
+        let is_time = |rest: &str| NaiveDateTime::parse_from_str(rest, TIME_FORMAT).is_ok();
+        names.retain(|name| *name != current && name.strip_prefix(&prefix).is_some_and(is_time));
+        names.sort_by_cached_key(|name| (*name <= now, name.clone()));
+        Series { current, others: names }
+    }
+
+    /// The names to delete, so that this many others are left.
+    fn take_surplus(&mut self, left: usize) -> Vec<String> {
+        self.others.drain(..self.others.len().saturating_sub(left)).collect()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const DAY_MS: u64 = 86_400_000;
+
     fn day(number: u32) -> String {
-        format!("cairn-aa-2027-01-{number:02}T00-00-00")
+        format!("cairn-00000000000000aa-1970-01-{number:02}T00-00-00")
+    }
+
+    /// The series at noon of a day.
+    fn series(names: Vec<String>, today: i64, period_ms: u64) -> Series {
+        let now_ns = (2 * today - 1) * DAY_MS as i64 * 500_000;
+        let status = BackupStatus { cluster: common::ClusterId(0xaa), now_ns, record: Default::default() };
+        Series::new(names, &status, period_ms)
     }
 
     #[test]
     fn only_the_oldest_backups_of_this_cluster_are_deleted() {
-        let others =
-            ["cairn-bb-2020-01-01T00-00-00".into(), format!("{}.kept", day(1)), "cairn-aa-notes".into()];
-        let names = [&others[..], &[3, 1, 4, 2].map(day)].concat();
-        assert_eq!(surplus(names.clone(), "cairn-aa-", &day(5), 3), [1, 2].map(day));
-        assert_eq!(surplus(names.clone(), "cairn-aa-", &day(4), 1), [1, 2, 3].map(day));
-        assert!(surplus(names, "cairn-aa-", &day(5), 5).is_empty());
+        let others = [day(1).replace("aa", "bb"), format!("{}.kept", day(1)), "notes".into()];
+        let mut series = series([&others[..], &[3, 1, 5, 4, 2].map(day)].concat(), 5, DAY_MS);
+        assert_eq!(series.current, day(5));
+        assert!(series.take_surplus(4).is_empty());
+        assert_eq!(series.take_surplus(2), [1, 2].map(day));
+        assert_eq!(series.take_surplus(0), [3, 4].map(day));
     }
 
     #[test]
     fn backups_from_the_future_go_first() {
-        assert_eq!(surplus([1, 2, 30, 31].map(day).into(), "cairn-aa-", &day(3), 4), [day(30)]);
+        assert_eq!(series([1, 2, 30, 31].map(day).into(), 3, DAY_MS).take_surplus(3), [day(30)]);
+    }
+
+    #[test]
+    fn a_longer_period_keeps_the_newest_backups() {
+        let mut series = series([7, 9, 10].map(day).into(), 10, 7 * DAY_MS);
+        assert_eq!((series.take_surplus(2), series.current), (vec![day(7)], day(8)));
     }
 }

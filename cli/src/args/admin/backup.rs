@@ -12,7 +12,7 @@ pub struct BackupArgs {
     /// Replace an existing file
     #[arg(long)]
     pub replace: bool,
-    /// Keep one backup of each such period in the directory: 6h, 1d
+    /// Make a backup unless the directory has one of this period, and have the masters expect one in each: 6h, 1d
     #[arg(long, value_name = "TIME", value_parser = period_ms, conflicts_with = "replace")]
     pub every: Option<u64>,
     /// With --every: delete the oldest backups beyond this number, once the new one is complete
@@ -21,7 +21,7 @@ pub struct BackupArgs {
     /// Only check that the file is a whole backup; this needs no server
     #[arg(long, conflicts_with_all = ["replace", "every", "keep"])]
     pub check: bool,
-    /// Tell the masters to expect no more scheduled backups
+    /// Tell the masters to expect no more scheduled backups; stop the timers first
     #[arg(long, conflicts_with_all = ["file", "replace", "every", "keep", "check"])]
     pub end_schedule: bool,
 }

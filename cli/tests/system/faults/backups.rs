@@ -230,7 +230,10 @@ fn scheduled_backups_replace_the_oldest_and_are_missed_when_they_stop() {
     let abandoned = std::fs::File::create(dir.join(".cairn-backup-killed")).unwrap();
     abandoned.set_modified(std::time::UNIX_EPOCH).unwrap();
     let first = made(LONG_PERIOD).expect("the first backup is due");
-    assert_eq!(made(LONG_PERIOD), None, "this period has its backup");
+    c.ok(&["admin", "backup", "--end-schedule"]);
+    assert_eq!(made(LONG_PERIOD), None, "a whole backup stays, also if the masters do not know it");
+    std::fs::write(&first, "").unwrap();
+    assert_eq!(made(LONG_PERIOD).as_ref(), Some(&first), "a damaged one is made again");
     assert!(!is_late(&c) && status()["backup_age_ms"].is_u64());
 
     let mut later = vec![];
@@ -249,6 +252,7 @@ fn scheduled_backups_replace_the_oldest_and_are_missed_when_they_stop() {
     assert!(check(&later[1]).unwrap_err().contains("damaged or incomplete"));
 
     until("the end of the backups is not noticed", || is_late(&c));
+    assert!(!scheduled(&c, &dir.join("typo"), LONG_PERIOD).status.success() && is_late(&c));
     c.ok(&["admin", "backup", "--end-schedule"]);
     assert!(!is_late(&c) && status()["backup_period_ms"].is_null());
 }

@@ -45,13 +45,6 @@ pub struct BackupStatus {
 }
 
 impl BackupSchedule {
-    /// The start of the period that contains this time. Periods are counted from 1970, so that all hosts agree
-    /// on them.
-    pub fn period_start_ns(&self, time_ns: i64) -> i64 {
-        let period_ns = i64::try_from(self.period_ms).unwrap_or(i64::MAX).saturating_mul(1_000_000).max(1);
-        time_ns.saturating_sub(time_ns.rem_euclid(period_ns))
-    }
-
     /// For how long there has been no scheduled backup. A time in the future counts by its distance, too, or one
     /// wrong clock would hide the end of the backups.
     pub fn waiting_ms(&self, now_ns: i64) -> u64 {

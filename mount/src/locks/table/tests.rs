@@ -62,7 +62,7 @@ fn suspended_claims_grant_nothing_and_come_back_unless_they_were_taken() {
     locks.try_lock(&LockRequest { target: OTHER, pid: me.0, ..request(2, 0, 9, true) }).unwrap();
     let is_granted = || {
         matches!(
-            locks.try_lock(&LockRequest { target: OTHER, ..request(3, 20, 29, true) }),
+            locks.try_lock(&LockRequest { target: OTHER, ..request(2, 20, 29, true) }),
             Ok(LockAttempt::Locked)
         )
     };

@@ -139,6 +139,27 @@ fn a_pass_without_a_fixed_end_misses_damage() {
 }
 
 #[test]
+fn the_scrub_finds_a_damaged_checksum_page_that_is_in_memory() {
+    let mut one = One::open(scrubbing(1), empty_disk(&scrubbing(1))).expect("an empty store opens");
+    one.write(1, None, &bytes(1, CHUNK_BYTES));
+    one.checkpoint();
+    let segment = FileRef::Extents(one.node.blocks_of(ChunkHandle(1))[0].segment);
+    let is_found_in_a_period = |one: &mut One| {
+        for _ in 0..PERIOD_MS / 100 {
+            one.now = one.now + Span::from_ms(100);
+            one.step(Input::Wake);
+            one.settle();
+        }
+        one.node.stats().corrupt_reads > 0
+    };
+    assert!(!is_found_in_a_period(&mut one));
+    for copy in 0..2 {
+        one.disk.flip_bit(segment, copy * 4096 + 100, 0);
+    }
+    assert!(is_found_in_a_period(&mut one));
+}
+
+#[test]
 fn only_an_audit_reads_past_the_cache() {
     for from_disk in [false, true] {
         let mut one = fresh();

@@ -19,9 +19,9 @@ const PRIVATE_MODE: u16 = 0o700;
 /// What is left of a directory that is missing above a restored entry of the trash.
 #[derive(Clone, Copy)]
 pub(crate) enum Original {
-    /// It is an entry of the trash, and was emptied before its deletion. So it returns itself.
+    /// An entry of the trash that was emptied before its deletion, and so returns itself.
     Empty(TrashKey),
-    /// It is part of a tree that stays in the trash. So a new directory resembles it.
+    /// A part of a tree that stays in the trash, so that a new directory has to resemble it.
     InDeletedTree(FileId),
     /// Nothing is left. So the new directory is private to the owner of what is restored.
     Unknown,

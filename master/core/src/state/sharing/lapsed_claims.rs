@@ -38,7 +38,7 @@ impl LapsedClaims {
         self.holders.insert(id, holder);
     }
 
-    pub fn put_claim(&mut self, (of, holder): ClaimKey, claim: Claim) {
+    pub fn put_claim(&mut self, of: Lockable, holder: ClientId, claim: Claim) {
         self.range_count += claim.ranges.len();
         self.by_holder.insert((holder, of), ());
         self.claims.insert((of, holder), claim);
@@ -57,24 +57,24 @@ impl LapsedClaims {
             self.take(oldest);
         }
         self.put_holder(id, holder);
-        claims.into_iter().for_each(|(of, claim)| self.put_claim((of, id), claim));
+        claims.into_iter().for_each(|(of, claim)| self.put_claim(of, id, claim));
     }
 
     /// Forgets a client, and returns the claims that were left of it.
     pub fn take(&mut self, id: ClientId) -> Vec<(Lockable, Claim)> {
         let files: Vec<Lockable> =
             self.by_holder.range(keys_of_holder(id)).map(|((_, of), ())| *of).collect();
-        files.into_iter().filter_map(|of| Some((of, self.remove((of, id))?))).collect()
+        files.into_iter().filter_map(|of| Some((of, self.remove(of, id)?))).collect()
     }
 
     /// Forgets all claims of a file, which another client wants. That includes those without a conflict:
     /// a program such as QEMU takes only shared locks, and tests which ones others have.
     pub fn forget_file(&mut self, of: Lockable) {
         let keys: Vec<ClaimKey> = self.claims.range(keys_of_file(of)).map(|(key, _)| *key).collect();
-        keys.into_iter().for_each(|key| drop(self.remove(key)));
+        keys.into_iter().for_each(|(of, id)| drop(self.remove(of, id)));
     }
 
-    fn remove(&mut self, (of, id): ClaimKey) -> Option<Claim> {
+    fn remove(&mut self, of: Lockable, id: ClientId) -> Option<Claim> {
         let claim = self.claims.remove(&(of, id))?;
         self.range_count -= claim.ranges.len();
         self.by_holder.remove(&(id, of));

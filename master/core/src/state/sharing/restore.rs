@@ -29,7 +29,7 @@ impl SharingBuilder {
                 list.into_iter().for_each(|(id, holder)| self.locks.lapsed.put_holder(id, holder))
             }
             Part::LapsedClaims(list) => {
-                list.into_iter().for_each(|(key, claim)| self.locks.lapsed.put_claim(key, claim))
+                list.into_iter().for_each(|((of, id), claim)| self.locks.lapsed.put_claim(of, id, claim))
             }
             Part::ContendedLocks(list) => self.locks.contended.extend(list),
             Part::DelegationHolders(list) => self.sharing.delegations.restore_holders(list),

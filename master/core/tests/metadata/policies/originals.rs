@@ -16,10 +16,16 @@ const ACL: [u8; 44] = [
 ];
 
 fn give(d: &mut Driver, path: &str, mode: u32, user: u32) {
-    let (mode, uid, gid) = (Some(mode), Some(user), Some(user));
     done(
         d,
-        Mutation::SetAttr { path: path.into(), mode, uid, gid, atime: SetTime::Keep, mtime: SetTime::Keep },
+        Mutation::SetAttr {
+            path: path.into(),
+            mode: Some(mode),
+            uid: Some(user),
+            gid: Some(user),
+            atime: SetTime::Keep,
+            mtime: SetTime::Keep,
+        },
     );
 }
 
@@ -142,7 +148,8 @@ fn a_file_gets_the_stamp_and_the_home_of_its_original_whichever_name_comes_first
     let late = d.mutate(manage("/", SnapshotChange::InheritStamp { file, from }));
     assert_eq!(code(&late), Some(Code::BadArgument));
 
-    let (path, owner) = ("/scratch/f".into(), Owner::default());
+    let path = "/scratch/f".into();
+    let owner = Owner::default();
     done(
         &mut d,
         Mutation::Publish { file, path, length: 5, mode: 0o600, owner, mtime_ns: 1, parents: false },
