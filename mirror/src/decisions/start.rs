@@ -4,16 +4,14 @@ use crate::error::{Error, Result, refused, require};
 use crate::record::{Header, ResumePoint, shown};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::client_master::snapshots::{
-    DirectorySnapshots, MirrorRole, SiteId, SnapshotDetails, SnapshotId, StreamPosition, UnfinishedTransfer,
-    is_snapshot_of_mirror,
+    DIVERGED_PREFIX, DirectorySnapshots, MirrorRole, SiteId, SnapshotDetails, SnapshotId, StreamPosition,
+    UnfinishedTransfer, is_snapshot_of_mirror,
 };
 
 /// The remedy if a copy has changes of its own.
 pub const DISCARD_ADVICE: &str = "only if this is the side to be overwritten, add --discard-changes, which undoes them, and keeps \
      the present state in a snapshot `diverged-TIME`";
 
-/// How the name of a snapshot begins that keeps what a rollback has undone.
-pub const DIVERGED_PREFIX: &str = "diverged-";
 /// A rollback that fails in each round must not use up the cluster's snapshots.
 const DIVERGED_MAX: usize = 16;
 /// The snapshot of the state from which a rollback begins, if that is not kept.

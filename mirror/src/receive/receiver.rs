@@ -2,7 +2,7 @@
 
 use super::apply::apply;
 use super::steps::Target;
-use crate::decisions::start::{DIVERGED_PREFIX, UNDONE_SNAPSHOT, diverged_notice, is_interruption};
+use crate::decisions::start::{UNDONE_SNAPSHOT, diverged_notice, is_interruption};
 use crate::decisions::tally::Tally;
 use crate::directory::{Directory, name_with_time};
 use crate::error::{Error, Result, require};
@@ -12,8 +12,8 @@ use crate::send::Versions;
 use crate::stream::Stream;
 use common::wire::client_master::differences::Change;
 use common::wire::client_master::snapshots::{
-    Adoption, MirrorEvent, MirrorRole, MirrorState, SnapshotChange, StreamPosition, TRANSFER_SILENCE_MS,
-    UNCHECKED_SNAPSHOT, UnfinishedTransfer,
+    Adoption, DIVERGED_PREFIX, MirrorEvent, MirrorRole, MirrorState, SnapshotChange, StreamPosition,
+    TRANSFER_SILENCE_MS, UNCHECKED_SNAPSHOT, UnfinishedTransfer,
 };
 use common::{ClientId, Code};
 use futures::TryStreamExt;

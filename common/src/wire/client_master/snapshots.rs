@@ -157,6 +157,9 @@ pub struct UnfinishedTransfer {
     pub is_disturbed: bool,
 }
 
+/// The start of the name of a snapshot that keeps what a rollback replaces.
+pub const DIVERGED_PREFIX: &str = "diverged-";
+
 impl UnfinishedTransfer {
     /// The goal of a rollback that keeps no snapshot of the present state.
     pub const UNDONE_GOAL: SnapshotId = SnapshotId(0);

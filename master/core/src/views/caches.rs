@@ -3,7 +3,6 @@
 mod objects;
 
 use crate::requests::{FileUse, PathUse, describe_mutation};
-use crate::state::namespace::originals::Original;
 use crate::state::sharing::truncations::Truncation;
 use crate::tree::Tree;
 use crate::{ClientScope, History, Namespace, Sharing, Step, Storage, Trees};
@@ -167,20 +166,9 @@ impl AffectedEntries<'_> {
     /// Adds the attributes of the inode that was last deleted at `path`, and the directories that it leaves
     /// when restored as `to`.
     pub fn add_restored(&mut self, path: &[u8], to: &[u8]) {
-        let Ok(key) = self.trees.newest_trashed(None, path) else { return };
-        self.add_attr(Some(key.1), false);
-        self.add_moved_out(Some(key.1), to);
-
-        // A mount may still know a directory that returns from the trash as deleted and empty.
-        let missing = self.trees.missing_directories(None, key, to).originals;
-        let last = Route::of(to).ok().and_then(|route| route.names.last().copied());
-        let entries = missing.iter().skip(1).map(|(name, _)| &name[..]).chain(last);
-        for ((_, original), entry) in missing.iter().zip(entries) {
-            if let Original::Empty((_, directory)) = *original {
-                self.add_attr(Some(directory), false);
-                self.add_name(&common::wire::path::entry_path(directory, entry));
-            }
-        }
+        let inode = self.trees.newest_trashed(None, path).ok().map(|(_, inode)| inode);
+        self.add_attr(inode, false);
+        self.add_moved_out(inode, to);
     }
 
     /// Adds the attributes of the file to which a cloned chunk is appended.

@@ -181,11 +181,19 @@ fn no_quota_refuses_a_rollback_that_has_begun_but_it_refuses_a_stream_and_all_ot
         let snapshot = d.state.history().last_snapshot();
         d.mutate(remove("/in/f"));
         d.mutate(Mutation::SetQuota { path: "/in".into(), quota: Quota { entries: Some(0), bytes: None } });
-        let check = |d: &Driver| {
+        let check = |d: &Driver, snapshot| {
             let request = MasterRequest::RoomToRollBack { snapshot, copied_bytes: 0 };
             d.state.answer(None, request).err().map(|refusal| refusal.code)
         };
-        assert_eq!(check(&d), full);
+        assert_eq!(check(&d, snapshot), full);
+        let later = ["large", "diverged-1"].map(|name| {
+            d.mutate(Mutation::SetQuota { path: "/in".into(), quota: Quota::default() });
+            d.mutate(create("/in/g", false));
+            d.mutate(Mutation::Snapshot { path: "/in".into(), name: name.into() });
+            d.mutate(remove("/in/g"));
+            d.state.history().last_snapshot()
+        });
+        d.mutate(Mutation::SetQuota { path: "/in".into(), quota: Quota { entries: Some(0), bytes: None } });
 
         let transfer = Some(UnfinishedTransfer {
             receiver: WriterIds::revocable(7).fence(),
@@ -197,7 +205,8 @@ fn no_quota_refuses_a_rollback_that_has_begun_but_it_refuses_a_stream_and_all_ot
         let state = MirrorState { version: 0, mirrors: vec![], transfer };
         let begin = manage("/in", SnapshotChange::Mirrors { state, adoption: None, event: None });
         assert_eq!(code(&d.mutate(begin)), None);
-        assert_eq!(check(&d), expected, "a second attempt in version {rules}, {goal:?}");
+        assert_eq!(check(&d, snapshot), expected, "a second attempt in version {rules}, {goal:?}");
+        assert_eq!(later.map(|other| check(&d, other)), [full, expected], "only the way back is open, too");
         assert_eq!(by_receiver(&mut d, 1, create("/in/f", false)), expected, "version {rules}, {goal:?}");
         assert_eq!(code(&d.mutate(create("/in/other", false))), full);
     }

@@ -3,7 +3,6 @@
 //! come here.
 
 use super::Namespace;
-use super::trash::TrashKey;
 use crate::state::Step;
 use crate::tree::Tree;
 use crate::tree::inode::Inode;
@@ -13,18 +12,19 @@ use common::wire::client_master::snapshots::OriginalName;
 use common::wire::client_master::{ACL_XATTRS, Policy};
 use common::{Code, FileId};
 
-/// The mode of a directory whose original is unknown, and may have kept everybody else out.
 const PRIVATE_MODE: u16 = 0o700;
+const USUAL_MODE: u16 = 0o755;
 
 /// What is left of a directory that is missing above a restored entry of the trash.
 #[derive(Clone, Copy)]
 pub(crate) enum Original {
-    /// An entry of the trash that was emptied before its deletion, and so returns itself.
-    Empty(TrashKey),
-    /// A part of a tree that stays in the trash, so that a new directory has to resemble it.
-    InDeletedTree(FileId),
-    /// Nothing is left. So the new directory is private to the owner of what is restored.
+    /// A deleted directory, which the new one resembles. It stays in the trash, since other entries need it, and
+    /// its lifecycle rules would delete what is restored.
+    Deleted(FileId),
+    /// A directory of which nothing is left, and which may have kept everybody else out.
     Unknown,
+    /// No original: the user has chosen a new place, or the directory was an implicit one of an S3 key.
+    None,
 }
 
 /// The directories that are missing on a path.
@@ -33,6 +33,8 @@ pub(crate) struct MissingDirectories {
     pub below: FileId,
     /// The name and the original of each, from the top.
     pub originals: Vec<(Vec<u8>, Original)>,
+    /// Whether they get policies and quotas. A limited client must not multiply those.
+    pub has_settings: bool,
 }
 
 /// The tree of the snapshot to which an inode belongs, and its id there.
@@ -57,16 +59,32 @@ impl Namespace {
         let mut at = missing.below;
         for (name, original) in &missing.originals {
             at = match *original {
-                Original::Empty(key) => self.put_back(step, key, at, name.clone(), name, now)?,
-                Original::InDeletedTree(old) => {
-                    let id = self.add_directory(step, at, name, old, self.tree.inodes()[&old].mode(), now)?;
+                Original::Deleted(old) => {
+                    let mode = self.tree.inodes()[&old].mode();
+                    let id = self.add_directory(step, at, name, Some(old), mode, now)?;
                     self.copy_acls(id, old);
-                    self.copy_policies(storage, id, old, self.tree.policies().get(&old).cloned());
-                    self.copy_quota(step, id, old)?;
+                    if missing.has_settings {
+                        self.copy_policies(storage, id, old, self.tree.policies().get(&old).cloned());
+                        self.copy_quota(step, id, old)?;
+                    }
                     id
                 }
                 Original::Unknown => {
-                    let id = self.add_directory(step, at, name, restored, PRIVATE_MODE, now)?;
+                    // Any other owner could get at files of others, now or after their return.
+                    let is_at_home = self.tree.inodes()[&at].uid == self.tree.inodes()[&restored].uid;
+                    let id = self.add_directory(
+                        step,
+                        at,
+                        name,
+                        is_at_home.then_some(restored),
+                        PRIVATE_MODE,
+                        now,
+                    )?;
+                    self.inherit_acl(step, at, id);
+                    id
+                }
+                Original::None => {
+                    let id = self.add_directory(step, at, name, None, USUAL_MODE, now)?;
                     self.inherit_acl(step, at, id);
                     id
                 }
@@ -81,20 +99,22 @@ impl Namespace {
         )
     }
 
-    /// Makes a directory with the owner and the group of the inode `like`.
+    /// Makes a directory with the owner and the group of the inode `like`, or else of root.
     fn add_directory(
         &mut self,
         step: Step,
         parent: FileId,
         name: &[u8],
-        like: FileId,
+        like: Option<FileId>,
         mode: u16,
         now: i64,
     ) -> Answer<FileId> {
         self.within_quotas(step, parent, Totals::NOTHING, Totals::of_entries(1), |_| false)?;
         let mut inode = Inode::directory(mode, now);
-        inode.uid = self.tree.inodes()[&like].uid;
-        inode.gid = self.tree.inodes()[&like].gid;
+        if let Some(like) = like.map(|like| &self.tree.inodes()[&like]) {
+            inode.uid = like.uid;
+            inode.gid = like.gid;
+        }
         let id = self.new_inode(inode);
         self.tree.link(parent, name.to_vec(), id, now);
         Ok(id)

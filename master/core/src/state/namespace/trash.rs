@@ -264,19 +264,6 @@ impl Namespace {
     ) -> Answer<FileId> {
         let (parent, name) = self.parent_of(step, to, true, now)?;
         require_at(self.tree.child(parent, &name).is_none(), Code::Exists, to)?;
-        self.put_back(step, key, parent, name, path, now)
-    }
-
-    /// Gives an entry of the trash a name that is free. `path` is for the refusal.
-    pub(super) fn put_back(
-        &mut self,
-        step: Step,
-        key: TrashKey,
-        parent: FileId,
-        name: Vec<u8>,
-        path: &[u8],
-        now: i64,
-    ) -> Answer<FileId> {
         match self.tree.link_count(key.1) {
             0 => {
                 self.check_name_quotas(step, key.1, parent, Totals::NOTHING, self.quota_cost(step, key.1))?

@@ -7,6 +7,7 @@ use crate::tree::totals::Totals;
 use crate::{Answer, require};
 use common::units::{format_bytes, printable};
 use common::wire::client_master::Space;
+use common::wire::client_master::snapshots::DIVERGED_PREFIX;
 use common::{ChunkHandle, Code, Feature, FileId, Refusal};
 use std::ops::Range;
 
@@ -90,8 +91,9 @@ impl Contents<'_> {
         // A rollback that has stopped may have shortened files. It can be finished or undone nevertheless.
         let unfinished =
             self.history.retention().mirrors_of(root).and_then(|it| it.transfer?.rolls_back_to());
-        let has_begun =
-            self.step.has(Feature::RollbacksPassQuotas) && unfinished.is_some_and(|to| to <= number);
+        let is_way_back = |to| to < number && snapshot.head.name.starts_with(DIVERGED_PREFIX.as_bytes());
+        let has_begun = self.step.has(Feature::RollbacksPassQuotas)
+            && unfinished.is_some_and(|to| to == number || is_way_back(to));
         for quota in self.namespace.quotas().keys().copied().filter(|_| !has_begun) {
             let stays_below =
                 self.namespace.tree().encloses(root, quota) && snapshot.tree.encloses(root, quota);

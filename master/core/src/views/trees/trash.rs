@@ -135,13 +135,15 @@ impl Trees<'_> {
         to: &[u8],
     ) -> MissingDirectories {
         let tree = self.namespace.tree();
-        let mut missing = MissingDirectories { below: ROOT, originals: vec![] };
+        let mut missing = MissingDirectories { below: ROOT, originals: vec![], has_settings: by.is_none() };
         let Ok(Route { from, mut names }) = Route::of(to) else { return missing };
         if !self.step.has(Feature::FaithfulRestores) || !tree.inodes().contains_key(&from) {
             return missing;
         }
 
         names.pop();
+        let lost_depth = self.depth_of_lost_directories(key, from, &names);
+        let depth_of_last = names.len();
         missing.below = from;
         let mut names = &names[..];
         while let Some(child) = names.first().and_then(|name| tree.child(missing.below, name)) {
@@ -164,15 +166,27 @@ impl Trees<'_> {
                 entries.map(|(_, key)| *key).chain(inner.filter(|(_, id)| tree.is_directory(*id)));
             above = candidates.min_by_key(|(_, id)| !known.contains(id));
             let original = match above {
-                None => Original::Unknown,
-                Some(key) if Some(key) != inner && tree.entries(key.1).next().is_none() => {
-                    Original::Empty(key)
-                }
-                Some((_, id)) => Original::InDeletedTree(id),
+                Some((_, id)) => Original::Deleted(id),
+                None if depth_of_last - names.len() + depth < lost_depth => Original::Unknown,
+                None => Original::None,
             };
             missing.originals.push((name.to_vec(), original));
         }
         missing
+    }
+
+    /// How many of these directories, which begin at `from`, an entry of the trash had above it. Those of an S3 key
+    /// do not count, since its deletion has removed them.
+    fn depth_of_lost_directories(self, key: TrashKey, from: FileId, names: &[&[u8]]) -> usize {
+        let trashed = &self.namespace.trash().entries()[&key];
+        if Route::of(&trashed.path).is_ok_and(|route| route.from != ROOT && route.names.len() > 1) {
+            return 0;
+        }
+        let former = self.trashed_path(None, trashed, &mut BTreeMap::new());
+        let start = self.namespace.tree().path_of(from).unwrap_or_default();
+        let (Ok(former), Ok(start)) = (Route::of(&former), Route::of(&start)) else { return names.len() };
+        let rest = former.names.strip_prefix(&start.names[..]).unwrap_or_default();
+        rest.iter().zip(names).take_while(|(old, new)| old == new).count()
     }
 
     /// The directories that were deleted along a path since an entry of the trash, oldest first. Each comes

@@ -74,11 +74,16 @@ fn remove_by_inode(d: &mut Driver, path: &str) {
 fn undelete_brings_back_the_emptied_directories_above_a_file() {
     for rules in [15, RULES] {
         let mut d = private_home(rules);
-        let before = (id(&d, "/keep/ann"), directories(&d));
+        let before = directories(&d);
         [LETTER, "/keep/ann/mail", "/keep/ann"].into_iter().for_each(|path| remove_by_inode(&mut d, path));
         done(&mut d, undelete(LETTER));
         if rules == RULES {
-            assert_eq!((id(&d, "/keep/ann"), directories(&d)), before);
+            assert_eq!(directories(&d), before);
+            assert_eq!(
+                d.state.list_trash((0, FileId(0)), 9).len(),
+                2,
+                "other entries may need the originals"
+            );
         } else {
             assert_eq!(rights(&d, "/keep/ann"), (0o755, 0), "earlier versions keep their effect");
         }
@@ -109,7 +114,32 @@ fn undelete_makes_a_directory_private_if_its_original_is_unknown() {
     done(&mut d, remove(LETTER));
     done(&mut d, rename("/keep/ann", "/keep/former"));
     done(&mut d, undelete(LETTER));
-    assert_eq!(rights(&d, "/keep/ann"), (0o700, 7));
+    assert_eq!(
+        rights(&d, "/keep/ann"),
+        (0o700, 0),
+        "the owner of a file may not have owned what was above it"
+    );
+
+    give(&mut d, "/keep/ann", 0o755, 7);
+    done(&mut d, remove(LETTER));
+    done(&mut d, rename("/keep/ann/mail", "/keep/ann/former"));
+    done(&mut d, undelete(LETTER));
+    assert_eq!(rights(&d, "/keep/ann/mail"), (0o700, 7));
+    d.reread();
+}
+
+#[test]
+fn undelete_makes_usual_directories_for_a_new_place_and_for_a_key() {
+    let mut d = private_home(RULES);
+    done(&mut d, remove(LETTER));
+    done(&mut d, Mutation::Undelete { path: LETTER.into(), to: "/keep/new/letter".into() });
+    assert_eq!(rights(&d, "/keep/new"), (0o755, 0));
+
+    let key = entry_path(id(&d, "/keep"), b"new/letter");
+    done(&mut d, remove(key));
+    done(&mut d, rename("/keep/new", "/keep/former"));
+    done(&mut d, undelete("/keep/new/letter"));
+    assert_eq!(rights(&d, "/keep/new"), (0o755, 0));
     d.reread();
 }
 
