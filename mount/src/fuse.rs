@@ -516,8 +516,15 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit(req, Op::Getlk, reply) else { return };
         let target = Lockable { file: self.view.file_id(ino), flock: false };
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
-        let wanted =
-            LockRequest { target, range, owner: lock_owner.0, handle: fh.0, pid, is_blocking: false };
+        let wanted = LockRequest {
+            target,
+            range,
+            owner: lock_owner.0,
+            handle: fh.0,
+            pid,
+            session: CallingProcess(pid).session(),
+            is_blocking: false,
+        };
         let conflict = call.run(async move |mount| mount.find_conflict(wanted).await);
         call.answer(reply, conflict, move |reply, _, conflict| {
             let Some((range, pid)) = conflict else { return reply.locked(start, end, libc::F_UNLCK, 0) };
@@ -542,8 +549,15 @@ impl Filesystem for Dispatcher {
     ) {
         let target = Lockable { file: self.view.file_id(ino), flock: false };
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
-        let wanted =
-            LockRequest { target, range, owner: lock_owner.0, handle: fh.0, pid, is_blocking: sleep };
+        let wanted = LockRequest {
+            target,
+            range,
+            owner: lock_owner.0,
+            handle: fh.0,
+            pid,
+            session: CallingProcess(pid).session(),
+            is_blocking: sleep,
+        };
         self.change_lock(req, wanted, typ, reply);
     }
 
@@ -560,8 +574,15 @@ impl Filesystem for Dispatcher {
     ) {
         let target = Lockable { file: self.view.file_id(ino), flock: true };
         let range = LockRange { first: 0, last: i64::MAX as u64, exclusive: typ == libc::F_WRLCK };
-        let wanted =
-            LockRequest { target, range, owner: lock_owner.0, handle: fh.0, pid, is_blocking: sleep };
+        let wanted = LockRequest {
+            target,
+            range,
+            owner: lock_owner.0,
+            handle: fh.0,
+            pid,
+            session: CallingProcess(pid).session(),
+            is_blocking: sleep,
+        };
         self.change_lock(req, wanted, typ, reply);
     }
 

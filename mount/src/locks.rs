@@ -7,6 +7,7 @@ mod fencing;
 mod lease;
 mod processes;
 mod renewal;
+mod sessions;
 pub(crate) mod table;
 pub(crate) mod ticket;
 

@@ -6,6 +6,7 @@ use crate::kernel::procfs::{self, ProcessStat};
 use client::KillNotice;
 use common::Time;
 use futures::future::BoxFuture;
+use nix::unistd::{Pid, getsid};
 use std::future::{Future, pending};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -99,6 +100,13 @@ impl CallingProcess {
                 return Some(first);
             }
         }
+    }
+
+    /// The id of the caller's session; 0 if that is outside the mount's PID namespace, or the caller has gone.
+    pub fn session(self) -> u32 {
+        // rustix does not allow for the result 0.
+        let session = (self.0 != 0).then(|| getsid(Some(Pid::from_raw(self.0.cast_signed()))));
+        session.and_then(Result::ok).map_or(0, |id| id.as_raw().cast_unsigned())
     }
 
     /// When the process began, by the clock of `boot_time`, and up to 10 ms too early. The process must be

@@ -50,8 +50,7 @@ pub(super) enum LeaseStep {
 pub(super) struct Lease {
     holder: ClientId,
     standing: Standing,
-    /// When this worker last saw the lease renewed.
-    renewed_at: Option<Time>,
+    renewed_at: Time,
     /// Whether the mount writes under ids that a fence of `holder` would not stop.
     has_foreign_writer: bool,
     tenure: Tenure,
@@ -75,7 +74,7 @@ impl Lease {
         Lease {
             holder,
             standing,
-            renewed_at: None,
+            renewed_at: Time(until.0.saturating_sub(LEASE_SPAN.0)),
             has_foreign_writer: false,
             tenure: Tenure::default(),
             record,
@@ -99,7 +98,7 @@ impl Lease {
     }
 
     pub fn time_since_renewal(&self, now: Time) -> Duration {
-        Duration::from_nanos(self.renewed_at.map_or(0, |at| now.since(at).0))
+        Duration::from_nanos(now.since(self.renewed_at).0)
     }
 
     pub fn next_step(&self, now: Time) -> LeaseStep {
@@ -118,7 +117,7 @@ impl Lease {
             Standing::Lapsed => return,
         };
         self.standing = Standing::HeldUntil(until);
-        self.renewed_at = Some(requested_at);
+        self.renewed_at = requested_at;
         self.record.set_word(2, until.0);
     }
 

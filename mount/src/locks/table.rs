@@ -4,10 +4,11 @@ mod records;
 
 use super::lease::{Lease, LeaseStep, Tenure};
 use super::processes::{HolderToken, LockingProcesses};
+use super::sessions::{self, Sessions};
 use crate::handles::{Handles, is_writer};
 use crate::journal::{Journal, Record};
 use crate::kernel::{CallingProcess, Errno, Outcome};
-use client::{Unsaved, boot_time};
+use client::{KnownErrors, Unsaved, boot_time};
 use common::fence::WriterIds;
 use common::limits::CLAIM_RANGES_MAX;
 use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Time};
@@ -32,6 +33,7 @@ pub struct LockRequest {
     /// The file handle through which the lock is requested.
     pub handle: u64,
     pub pid: u32,
+    pub session: u32,
     pub is_blocking: bool,
 }
 
@@ -81,8 +83,8 @@ struct FileLocks {
     /// Must be held to change the claim.
     claim_mutex: Arc<tokio::sync::Mutex<()>>,
     used_at: Instant,
-    /// The process that has locked last, whose data may still be unsent.
-    last_locker: Option<u32>,
+    /// Who has locked under this claim.
+    lockers: Sessions,
     tenure: Tenure,
     /// Shows the next worker that this file may have a claim.
     _record: Record,
@@ -135,7 +137,7 @@ impl FileLocks {
             is_unconfirmed: false,
             claim_mutex: Arc::default(),
             used_at: Instant::now(),
-            last_locker: None,
+            lockers: Sessions::NONE,
             tenure: Tenure::default(),
             _record: record,
         }
@@ -199,22 +201,11 @@ impl LockState {
         both_lock_kinds(file).into_iter().filter_map(|of| self.files.get(&of)).filter(|file| file.was_claimed)
     }
 
-    /// The claims of `kept` that no process shares with a lost lock. That lock may stand for their files, which its
-    /// next holder has then changed.
-    fn untainted(&self, mut kept: HashSet<Lockable>) -> HashSet<Lockable> {
-        let holders = |target| self.files[target].owners.values().map(|held| held.pid);
-        let mut locked_by = HashMap::<u32, Vec<&Lockable>>::new();
-        for (target, file) in &self.files {
-            holders(target)
-                .chain(file.last_locker)
-                .for_each(|pid| locked_by.entry(pid).or_default().push(target));
-        }
-        let mut lost: Vec<&Lockable> = self.files.keys().filter(|target| !kept.contains(target)).collect();
-        while let Some(target) = lost.pop() {
-            let others = holders(target).filter_map(|pid| locked_by.remove(&pid)).flatten();
-            lost.extend(others.filter(|other| kept.remove(other)));
-        }
-        kept
+    /// The claims of `kept` that are not lost together with another one.
+    fn untainted(&self, kept: &HashSet<Lockable>) -> HashSet<Lockable> {
+        let all = self.files.iter().map(|(target, file)| (*target, &file.lockers));
+        let (kept, lost): (Vec<_>, Vec<_>) = all.partition(|(target, _)| kept.contains(target));
+        sessions::unrelated(lost.into_iter().map(|(_, lockers)| lockers), kept).into_iter().collect()
     }
 
     fn lose_lease(&mut self, journal: &Arc<Journal>, handles: &Handles) {
@@ -263,7 +254,7 @@ impl LockState {
             return LockAttempt::Unclaimed;
         }
 
-        file.last_locker = Some(request.pid);
+        file.lockers.add(request.session);
         file.was_locked_for_writing |= request.range.exclusive;
         let claim = file.tenure.clone();
         let process = self.processes.on_locked(request.pid, request.target.file, &claim);
@@ -588,11 +579,12 @@ impl LockTable {
         let is_late = lease.time_since_renewal(boot_time()) >= write_limit;
         let may_lack_data = |target: &Lockable| {
             let file = self.handles.get(target.file).filter(|_| is_late);
-            file.is_some_and(|file| file.unsaved(file.known_errors()) == Unsaved::Data)
+            // An error counts although a program has got it, since that may not have been the holder.
+            file.is_some_and(|file| file.unsaved(KnownErrors::default()) == Unsaved::Data)
         };
         if lease.reclaim(&self.journal, next) {
             let usable =
-                state.untainted(kept.iter().copied().filter(|target| !may_lack_data(target)).collect());
+                state.untainted(&kept.iter().copied().filter(|target| !may_lack_data(target)).collect());
             state.lose_claims_except(&usable, &self.journal, &self.handles);
             kept.difference(&usable).for_each(|target| state.file(&self.journal, *target).set_unconfirmed());
         } else {

@@ -92,7 +92,7 @@ def scheduled_backup():
     assert len(list(target.glob("cairn-*"))) == 1
     assert "scheduled every 24 h" in cairn("admin status")
     run(upgrade)
-    run("kubectl -n cairn delete job/now pvc/backups pv/backups")
+    run("kubectl -n cairn delete pvc/backups pv/backups")
     cairn("admin backup --end-schedule")
 
 

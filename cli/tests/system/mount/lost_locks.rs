@@ -128,9 +128,11 @@ fn a_silent_mount_gets_back_the_locks_and_writes_that_nobody_has_taken() {
         .for_each(|name| fs::write(m.at(name), "old").unwrap());
     let files = [(&sleeps, "kept"), (&sleeps, "taken"), (&sleeps, "tested"), (&evicted, "evicted")];
     let files = files.map(|(mount, name)| open(&mount.point.join(name)));
-    // Other processes take these locks, since one that loses a lock loses all its others.
+    // Other sessions take these locks, since one that loses a lock loses all its others.
     for file in [&files[0], &files[2]] {
-        assert!(Command::new("flock").arg("0").stdin(file.try_clone().unwrap()).status().unwrap().success());
+        let locked =
+            Command::new("setsid").args(["--wait", "flock", "0"]).stdin(file.try_clone().unwrap()).status();
+        assert!(locked.unwrap().success());
     }
     files[1].lock().and_then(|()| files[3].lock()).unwrap();
     let rival = open(&m.at("taken"));

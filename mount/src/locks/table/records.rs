@@ -1,8 +1,9 @@
 //! Saves the locks in the journal, and restores them. A holder id is not tied to a process, so the next
 //! worker keeps using it.
 
-use super::{FileLocks, Lease, LockTable, OwnerLocks};
+use super::{FileLocks, Lease, LockTable, OwnerLocks, Sessions};
 use crate::journal::{InheritedRecords, Journal, Record, RecordKind, words_of};
+use crate::kernel::CallingProcess;
 use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Time};
 use std::sync::Arc;
 
@@ -55,7 +56,12 @@ impl LockTable {
             }
             let claim = state.file(&self.journal, lockable(file, flock)).tenure.clone();
             held._process = state.processes.on_locked(held.pid, FileId(file), &claim);
-            state.file(&self.journal, lockable(file, flock)).owners.insert(owner, held);
+            let locks = state.file(&self.journal, lockable(file, flock));
+            match CallingProcess(held.pid).session() {
+                0 => locks.lockers = Sessions::Any,
+                session => locks.lockers.add(session),
+            }
+            locks.owners.insert(owner, held);
         }
 
         if state.lease.is_none() {

@@ -14,6 +14,7 @@ fn request(owner: u64, first: u64, last: u64, exclusive: bool) -> LockRequest {
         owner,
         handle: owner * 10,
         pid: owner as u32,
+        session: owner as u32,
         is_blocking: false,
     }
 }
@@ -83,7 +84,7 @@ fn suspended_claims_grant_nothing_and_come_back_unless_they_were_taken() {
 }
 
 #[test]
-fn a_process_that_loses_a_lock_loses_its_other_claims_too() {
+fn a_session_that_loses_a_lock_loses_its_other_claims_too() {
     let locks = locks();
     let [held, unlocked, shared, unrelated] =
         [8, 9, 10, 11].map(|n| Lockable { file: FileId(n), flock: false });
@@ -93,6 +94,8 @@ fn a_process_that_loses_a_lock_loses_its_other_claims_too() {
     }
     locks.unlock(unlocked, 1, 0, u64::MAX).unwrap();
     run_out(&locks);
+    // The holder is killed during the outage.
+    locks.unlock(FILE, 1, 0, u64::MAX).unwrap();
     locks.on_reclaimed(ClientId(1), ClientId(2), &[held, unlocked, shared, unrelated].into(), Duration::MAX);
 
     assert_eq!(
@@ -110,7 +113,9 @@ async fn a_lock_does_not_come_back_if_its_data_may_have_been_given_up() {
     {
         let locks = locks();
         if has_failed {
-            locks.handles.get(FILE.file).unwrap().fails(client::Error::Unexpected("write")).await;
+            let file = locks.handles.get(FILE.file).unwrap();
+            file.fails(client::Error::Unexpected("write")).await;
+            assert!(file.sync().await.is_err());
         }
         locks.on_holder_refused(ClientId(1));
         locks.on_reclaimed(ClientId(1), ClientId(2), &[FILE].into(), write_limit);
