@@ -9,11 +9,11 @@ pub(crate) mod chunks;
 pub(crate) mod diag;
 pub(crate) mod doctor;
 pub(crate) mod events;
-pub(crate) mod explain;
 pub(crate) mod health;
 pub(crate) mod locks;
 pub(crate) mod maintenance;
 pub(crate) mod masters;
+mod names;
 pub(crate) mod policy;
 pub(crate) mod quotas;
 pub(crate) mod repair;
@@ -32,7 +32,7 @@ use crate::support::failures::with_remedy;
 use crate::support::find_cluster::find;
 use crate::support::paths::{follow_path, parse_path};
 use client::{Client, Policy, Quota, StopAction, StopCost};
-use common::{ChunkHandle, StoreId};
+use common::ChunkHandle;
 use std::time::Duration;
 
 /// Timeout for the masters in commands that only display the current state. A leader election takes less.
@@ -75,7 +75,7 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
         Admin::Top { once, clients } => top::run(&client, top::Options { once, clients, json }).await,
         Admin::Events { since, follow } => events::run(&client, since, follow, json).await,
         Admin::Chunks { path: p } => chunks::list(&client, &follow_path(&client, &p).await?.0, json).await,
-        Admin::Explain { chunk } => explain::run(&client, ChunkHandle(chunk), json).await,
+        Admin::Explain { chunk } => chunks::explain::run(&client, ChunkHandle(chunk), json).await,
         Admin::Audit { path: p, from, rate, repair, save } => {
             let from = from.map(|p| parse_path(&p));
             let options = audit::Options { resume_from: from, mib_per_s: rate, repair, save_dir: save, json };
@@ -128,7 +128,9 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
         }
         Admin::Backup(args) => backup::run(&client, args, json).await,
         Admin::Locks => locks::list(&client, json).await,
-        Admin::AcceptLoss { store, yes } => repair::accept_loss(&client, StoreId(store), yes, json).await,
+        Admin::AcceptLoss { store, yes } => {
+            repair::accept_loss(&client, names::store(&client, &store).await?, yes, json).await
+        }
         Admin::Forget { store } => repair::drains::forget(&client, store).await,
         Admin::EmptyTrash => Ok(client.empty_trash().await?),
     }

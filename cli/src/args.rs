@@ -11,7 +11,7 @@ mod tools;
 
 pub use admin::erasure::ErasureArg;
 pub use admin::security::{CertsCommand, ClientCommand, DAY_MS, NewClient, SecurityCommand};
-pub use admin::{Admin, Background, BackupArgs, MasterCommand, ServerName, StoreName};
+pub use admin::{Admin, Background, BackupArgs, MasterCommand, Part, TypedName};
 pub use files::{Fs, Hold, Snapshot};
 pub use mirror::{Mirror, MirrorCommand, Receive, Send, Sides, split_side};
 pub use mount::Mount;
@@ -217,11 +217,14 @@ mod tests {
             else {
                 panic!("{command:?} is refused")
             };
-            let (MasterCommand::Add { id, .. }
-            | MasterCommand::Remove { id, .. }
-            | MasterCommand::Move { id, .. }
-            | MasterCommand::Transfer { id }) = command;
-            assert_eq!(id, 4);
+            match command {
+                MasterCommand::Add { id, .. } => assert_eq!(id, 4),
+                MasterCommand::Remove { id, .. }
+                | MasterCommand::Move { id, .. }
+                | MasterCommand::Transfer { id } => {
+                    assert_eq!(id.part, Part::parse("m4"))
+                }
+            }
         }
     }
 

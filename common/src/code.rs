@@ -71,7 +71,7 @@ codes! {
     OutsideWindow = 43, "the request is older than those that the masters remember of this client";
     NoServers = 44, "too few chunkservers are up and have space for a chunk; `cairn admin servers` shows which are down or full: start them, free space on them, or add one";
     Deadline = 45, "the deadline has passed";
-    MasterFull = 46, "the disk of the leading master is full; free some space on it";
+    MasterFull = 46, "the disk of a master is full; free some space on it";
     Forgotten = 47, "the masters have forgotten this client, because it changed nothing for an hour";
     Delegated = 48, "another client is changing names there, and has been asked to send its changes; try again";
     // Users.

@@ -40,10 +40,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           description: "Start the server, or correct the target if the server was removed."
-      # Dead masters export nothing, so `up` says which clusters there are. The last part keeps further labels, such as a rack,
+      # Dead masters export nothing, so `up` says which clusters there were within a day. The last part keeps further labels, such as a rack,
       # from dividing a cluster.
       - alert: CairnNoLeader
-        expr: (max without (instance, pod, container) (cairn_master_leader or 0 * up{job="cairn"}) or on () vector(0)) == 0 unless on (cluster) cairn_master_leader{cluster!=""} == 1
+        expr: (max without (instance, pod, container) (cairn_master_leader or 0 * up{job="cairn"} or 0 * last_over_time(up{job="cairn"}[1d]) unless on (instance) up{job="cairn"}) or on () vector(0)) == 0 unless on (cluster) cairn_master_leader{cluster!=""} == 1
         for: 30s
         labels:
           severity: critical

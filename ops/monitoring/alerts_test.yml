@@ -283,6 +283,10 @@ tests:
         values: '1x30'
       - series: 'cairn_master_leader{job="cairn", cluster="main", instance="c", rack="r2"}'
         values: '0x30'
+      - series: 'up{job="cairn", instance="a"}'
+        values: '1x3 stale'
+      - series: 'up{job="cairn", cluster="main", instance="a"}'
+        values: '_x4 1x30'
       - series: 'cairn_s3_ready{job="cairn", instance="a"}'
         values: '1x3 stale'
       - series: 'cairn_s3_ready{job="cairn", cluster="main", instance="a"}'
@@ -293,6 +297,21 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: []
+
+  # Discovery drops all targets of one of two clusters.
+  - interval: 1m
+    input_series:
+      - series: 'cairn_master_leader{job="cairn", cluster="main", instance="a"}'
+        values: '1x30'
+      - series: 'up{job="cairn", cluster="main", instance="a"}'
+        values: '1x30'
+      - series: 'up{job="cairn", cluster="mirror", instance="b"}'
+        values: '1x3 stale'
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="CairnNoLeader", cluster="mirror"}', value: 1}
 
   # Nothing is scraped at all.
   - interval: 1m

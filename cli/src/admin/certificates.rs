@@ -67,6 +67,7 @@ pub async fn run_certs_command(
     match command {
         None => print_members(client, client.members().await?.iter(), json).await,
         Some(CertsCommand::Revoke { member }) => {
+            let member = super::names::member(client, &member).await?;
             let removed = remove_member(client, member, &member.to_string(), json).await;
             removed.map_err(|error| match code_of(&error) {
                 Some(Code::NotFound) => {

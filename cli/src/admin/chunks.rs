@@ -1,5 +1,7 @@
 //! `cairn admin chunks` and `cairn admin locate`: where the data of a file is.
 
+pub(crate) mod explain;
+
 use crate::admin::replicas::view_json;
 use crate::admin::strips;
 use crate::files::ensure_regular;

@@ -1,33 +1,32 @@
 //! `cairn admin maintenance`: planned stops of masters and chunkservers.
 
-mod host;
-
+use super::names::Hosts;
 use super::replicas;
-use crate::args::ServerName;
-use crate::support::output::{print_json, printable};
+use crate::args::{Part, TypedName};
+use crate::support::output::print_json;
 use anyhow::{bail, ensure};
 use client::{Client, StopAction, StopCost, StopVerdict};
 use common::Principal;
 use serde_json::json;
-use std::collections::BTreeSet;
 
 /// Begins or ends the maintenance of a server, or of all servers of a host. Without a name, lists the
 /// announced maintenance windows.
 pub async fn run(
     client: &Client,
-    name: Option<ServerName>,
+    name: Option<TypedName>,
     request: StopAction,
     json: bool,
 ) -> anyhow::Result<()> {
+    let hosts = Hosts::of_all(client).await?.in_use();
     let Some(name) = name else {
         let all = client.planned_stops().await?;
-        all.iter().for_each(|verdict| print_verdict(verdict, false, json));
+        all.iter().for_each(|verdict| print_verdict(verdict, &hosts, false, json));
         if all.is_empty() && !json {
             println!("no server is in maintenance");
         }
         return Ok(());
     };
-    let servers = resolve(client, name).await?;
+    let servers = hosts.servers(&name)?;
     let StopAction::Begin { ms, accepts } = request else {
         let away = client.planned_stops().await?;
         for who in servers {
@@ -43,7 +42,7 @@ pub async fn run(
         return Ok(());
     };
     let verdicts = client.admin().plan_joint_stop(&servers, ms, accepts).await?;
-    verdicts.iter().for_each(|verdict| print_verdict(verdict, accepts > StopCost::Nothing, json));
+    verdicts.iter().for_each(|verdict| print_verdict(verdict, &hosts, accepts > StopCost::Nothing, json));
     let Some(refused) = verdicts.iter().find(|verdict| !verdict.allows(accepts)) else { return Ok(()) };
     let names = Vec::from_iter(servers.iter().map(Principal::to_string)).join(", ");
     let what = if servers.len() == 1 { names } else { format!("the host of {names}") };
@@ -51,28 +50,14 @@ pub async fn run(
     bail!("it is not safe to stop {what}, so no maintenance was announced; --force announces it anyway")
 }
 
-/// The servers for which a name on the command line stands; at least one.
-async fn resolve(client: &Client, name: ServerName) -> anyhow::Result<BTreeSet<Principal>> {
-    let name = match name {
-        ServerName::Id(id) => return Ok([Principal::Server(id)].into()),
-        ServerName::Host(name) => name,
-    };
-    let servers = host::servers_of(client, &name).await?;
-    ensure!(
-        !servers.is_empty(),
-        "{}: no chunkserver has this name or host, and no master; `cairn admin servers` and `cairn admin status` list them",
-        printable(name.as_bytes())
-    );
-    Ok(servers)
-}
-
-fn print_verdict(verdict: &StopVerdict, is_forced: bool, json: bool) {
+fn print_verdict(verdict: &StopVerdict, hosts: &Hosts, is_forced: bool, json: bool) {
     let StopVerdict { who, is_up, maintenance_ms: left_ms, chunks, chunks_at_risk: at_risk, cost, why } =
         verdict;
     let is_safe = *cost == StopCost::Nothing && *at_risk == 0;
+    let host = hosts.host_of(Part::Member(*who));
     if json {
         let mut object = json!({"left_ms": left_ms, "chunks": chunks, "at_risk": at_risk, "safe": is_safe,
-            "up": is_up, "why": why});
+            "up": is_up, "why": why, "host": host});
         match who {
             Principal::Master(id) => object["master"] = (*id).into(),
             Principal::Server(id) => object["server"] = id.0.into(),
@@ -97,5 +82,5 @@ fn print_verdict(verdict: &StopVerdict, is_forced: bool, json: bool) {
         _ if !is_up && *at_risk > 0 => format!("is down, {left}. Start it: {lack}"),
         _ => format!("do NOT stop it: {why}"),
     };
-    println!("{who}: {message}");
+    println!("{who}: {message}{}", host.map(|host| format!(" (host {host})")).unwrap_or_default());
 }

@@ -18,13 +18,16 @@ pub async fn change_membership(client: &Client, command: MasterCommand, json: bo
             (MasterChange::Add { id, addr: addr.clone() }, force, format!("master {id} at {addr} votes"))
         }
         MasterCommand::Remove { id, force } => {
+            let id = super::names::master(client, &id).await?;
             (MasterChange::Remove { id }, force, format!("master {id} was removed; it can be stopped"))
         }
         MasterCommand::Move { id, addr, force } => {
+            let id = super::names::master(client, &id).await?;
             let done = format!("the address of master {id} is {addr}");
             (MasterChange::Move { id, addr }, force, done)
         }
         MasterCommand::Transfer { id } => {
+            let id = super::names::master(client, &id).await?;
             (MasterChange::Lead { id }, false, format!("leadership was offered to master {id}"))
         }
     };

@@ -2,7 +2,7 @@
 
 pub(crate) mod drains;
 
-use crate::admin::explain::describe_owner;
+use crate::admin::chunks::explain::describe_owner;
 use crate::admin::replicas;
 use crate::admin::strips::{self, CodedRepairs};
 use crate::support::output::{eprint_line, format_bytes, print_json, printable};

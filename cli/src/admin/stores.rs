@@ -1,14 +1,11 @@
 //! `cairn admin servers`: the stores, their states and scrubs, and where they are.
 
 use crate::admin::repair::drains::Drains;
-use crate::args::{ServerName, StoreName};
 use crate::support::output::{format_age, format_bytes, print_json, printable, terminal_size};
-use anyhow::ensure;
 use client::{Client, StoreDetails, StoreScrub};
 use common::wire::StoreInfo;
-use common::{ServerId, StoreId};
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// A store in the table of `cairn admin servers`.
 struct StoreRow<'a> {
@@ -50,48 +47,6 @@ pub async fn run(client: &Client, json: bool) -> anyhow::Result<()> {
     let fits = lines.iter().all(|line| line.chars().count() <= width);
     (if fits { lines } else { narrow_table(&rows) }).iter().for_each(|line| println!("{line}"));
     Ok(())
-}
-
-/// Resolves a chunkserver's id, host name or IP address from the command line.
-pub async fn resolve_server(client: &Client, name: ServerName) -> anyhow::Result<ServerId> {
-    let mut stores = client.stores().await?;
-    stores.retain(|store| !store.given_up);
-    server_among(client, &stores, name).await
-}
-
-/// Like `resolve_server`, but a host must have one of these stores.
-async fn server_among(client: &Client, stores: &[StoreInfo], name: ServerName) -> anyhow::Result<ServerId> {
-    let host = match name {
-        ServerName::Id(id) => return Ok(id),
-        ServerName::Host(host) => host,
-    };
-    let details: BTreeMap<_, _> = client.store_details().await?.into_iter().collect();
-    let is_there = |store: &&StoreInfo| {
-        let name = details.get(&store.store).map_or("", |details| &details.host);
-        name.eq_ignore_ascii_case(&host) || store.addr.ip().to_string() == host
-    };
-    let servers: BTreeSet<ServerId> = stores.iter().filter(is_there).map(|store| store.server).collect();
-    let host = printable(host.as_bytes());
-    let names = Vec::from_iter(servers.iter().map(ServerId::to_string));
-    ensure!(
-        !servers.is_empty(),
-        "{host}: no chunkserver has this name or host; `cairn admin servers` lists them, such as cs2"
-    );
-    ensure!(servers.len() == 1, "{host} has several chunkservers; name one of them: {}", names.join(", "));
-    Ok(*servers.first().expect("there is exactly one"))
-}
-
-/// Resolves the name of a store, a chunkserver or its host from the command line to store ids.
-pub async fn resolve_stores(client: &Client, name: StoreName) -> anyhow::Result<Vec<StoreId>> {
-    let server = match name {
-        StoreName::Store(store) => return Ok(vec![store]),
-        StoreName::AllOf(server) => server,
-    };
-    let mut stores = client.stores().await?;
-    let server = server_among(client, &stores, server).await?;
-    stores.retain(|store| store.server == server);
-    ensure!(!stores.is_empty(), "{server}: no such chunkserver; `cairn admin servers` lists them");
-    Ok(stores.iter().map(|store| store.store).collect())
 }
 
 fn as_json(StoreRow { info: s, details: place, is_drained, scrub }: &StoreRow) -> Value {
@@ -215,6 +170,7 @@ fn narrow_table(rows: &[StoreRow]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use common::{ServerId, StoreId};
 
     fn store(rack: &str) -> StoreInfo {
         StoreInfo {

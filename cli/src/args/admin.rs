@@ -7,14 +7,14 @@ mod names;
 pub mod security;
 
 pub use backup::BackupArgs;
-pub use names::{ServerName, StoreName};
+pub use names::{Part, TypedName};
 
-use super::{CertsCommand, ClientCommand, SecurityCommand, bytes, store_id};
+use super::{CertsCommand, ClientCommand, SecurityCommand, bytes};
 use clap::Subcommand;
 use common::problem::ProblemCode;
 use erasure::{ErasureArg, erasure, time_ms};
 use monitoring::{ignored_problem, since_ns};
-use names::{count, drained_name, server_name, store_name};
+use names::{MASTER_HINT, count, drained_name, forgotten_name, master_name, stopped_name, store_name};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -324,13 +324,13 @@ pub enum Admin {
     },
     /// Move all data off a server or a disk, so that it can be removed; without a name, show all drains
     ///
-    /// JSON, one object per drain: `server` or `store`, `addrs`, `chunks` and `copies` (still there), `safe`
+    /// JSON, one object per drain: `server` or `store`, `host`, `addrs`, `chunks` and `copies` (still there), `safe`
     /// (can be removed for good).
     #[command(after_help = "Examples:\n  cairn admin drain cs2 --wait\n  cairn admin drain s4 --wait")]
     Drain {
         /// Chunkserver or its host, as in `admin servers`: cs2; or the store of one disk: s4
         #[arg(value_name = "NAME", value_parser = drained_name)]
-        server: Option<StoreName>,
+        server: Option<TypedName>,
         /// Use the server or disk again
         #[arg(long, requires = "server")]
         undo: bool,
@@ -345,15 +345,15 @@ pub enum Admin {
     /// maintenance count as stopped. The servers of a host are announced together or not at all; a refusal
     /// shows those that are needed.
     ///
-    /// JSON, one object per server: `server` or `master`, `left_ms`, `chunks`, `at_risk`, `safe` (can be
+    /// JSON, one object per server: `server` or `master`, `host`, `left_ms`, `chunks`, `at_risk`, `safe` (can be
     /// stopped now), `why` (the reason if not), `up`.
     #[command(
         after_help = "Examples:\n  cairn admin maintenance cs2 --minutes 60\n  cairn admin maintenance cs2 --end"
     )]
     Maintenance {
         /// Host, for all its masters and chunkservers; or one of them: cs2, m2
-        #[arg(value_parser = server_name)]
-        server: Option<ServerName>,
+        #[arg(value_parser = stopped_name)]
+        server: Option<TypedName>,
         /// Announce it even if the cluster cannot spare the server
         #[arg(long, requires = "server")]
         force: bool,
@@ -393,8 +393,8 @@ pub enum Admin {
     /// without one now), `lost`, `lost_chunks` (`handle`, `path`, `length`), `down`, `given_up`.
     AcceptLoss {
         /// Store, as in `admin servers`: s3
-        #[arg(value_parser = store_id)]
-        store: u32,
+        #[arg(value_parser = store_name)]
+        store: TypedName,
         /// Declare it; this cannot be undone
         #[arg(long)]
         yes: bool,
@@ -402,8 +402,8 @@ pub enum Admin {
     /// Remove a store from the list for good; it must be down, and no chunk may need it
     Forget {
         /// Store, as in `admin servers`: s3; or a chunkserver or its host, for all its stores: cs2
-        #[arg(value_parser = store_name)]
-        store: StoreName,
+        #[arg(value_parser = forgotten_name)]
+        store: TypedName,
     },
     /// Delete everything in the trash for good, without asking
     ///
@@ -485,8 +485,8 @@ pub enum MasterCommand {
     /// Remove a master
     Remove {
         /// Master: 2 or m2
-        #[arg(value_parser = master_id)]
-        id: u64,
+        #[arg(value_parser = master_name)]
+        id: TypedName,
         /// Remove it even if no majority of live masters would remain; the cluster then stops until others
         /// return
         #[arg(long)]
@@ -495,8 +495,8 @@ pub enum MasterCommand {
     /// Record the new address of a master that already runs there
     Move {
         /// Master: 2 or m2
-        #[arg(value_parser = master_id)]
-        id: u64,
+        #[arg(value_parser = master_name)]
+        id: TypedName,
         /// New address (host:port)
         #[arg(value_parser = master_address)]
         addr: String,
@@ -507,17 +507,15 @@ pub enum MasterCommand {
     /// Make another master the leader
     Transfer {
         /// Master: 2 or m2
-        #[arg(value_parser = master_id)]
-        id: u64,
+        #[arg(value_parser = master_name)]
+        id: TypedName,
     },
 }
 
 /// The id of a master: `2` as in `admin status`, or `m2` as in `admin certs`.
 fn master_id(text: &str) -> Result<u64, String> {
     let number = text.strip_prefix(['m', 'M']).unwrap_or(text);
-    number
-        .parse()
-        .map_err(|_| "a master is named as `admin status` or `admin certs` shows it: 2 or m2".into())
+    number.parse().map_err(|_| MASTER_HINT.into())
 }
 
 /// Parses a master's address. It is validated here because all servers and clients will use it.

@@ -197,8 +197,10 @@ fn limit_logs(dir: &Path) {
 
 /// Saves the current masters in `cluster.toml`, so that commands work while this host's master is down.
 async fn record_masters(cluster: &Cluster, client: &Client) {
-    let Ok(Ok(status)) = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await else { return };
-    let masters = status.masters.into_iter().map(|(_, addr, _)| addr).collect();
+    let Ok(Some(masters)) = tokio::time::timeout(STATUS_TIMEOUT, client.admin().reached_masters()).await
+    else {
+        return;
+    };
     if let Err(error) = cluster.record_masters(masters) {
         eprint_line(format_args!("cairn: {error:#}"));
     }

@@ -105,6 +105,14 @@ impl Client {
 }
 
 impl Admin<'_> {
+    /// The addresses of all masters, to be saved. `None` if none of them answers there.
+    #[doc(hidden)]
+    pub async fn reached_masters(self) -> Option<Vec<String>> {
+        let status = self.client.status().await.ok()?;
+        let masters: Vec<String> = status.masters.into_iter().map(|(_, addr, _)| addr).collect();
+        self.client.inner.masters.is_any_reached(&masters).await.then_some(masters)
+    }
+
     /// The name of one master's machine; `None` if it does not answer, or is of an earlier build.
     pub async fn host_of_master(self, addr: &str) -> Option<String> {
         Some(self.client.inner.masters.group().vitals_of(addr).await?.host)

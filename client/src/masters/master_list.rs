@@ -56,7 +56,8 @@ impl Masters {
         written.map_err(std::io::Error::other).flatten().map(drop).map_err(|error| error.to_string())
     }
 
-    async fn is_any_reached(&self, masters: &[String]) -> bool {
+    /// Whether a list of masters may replace a saved one. After a move, the leader may still list old addresses.
+    pub(crate) async fn is_any_reached(&self, masters: &[String]) -> bool {
         for addr in masters {
             if self.identity_of(addr).await.is_some() {
                 return true;

@@ -198,7 +198,11 @@ impl<'a> Description<'a> {
     /// Allows the change even if a master's disk is full, because it frees something or is needed to keep
     /// using existing files.
     fn also_on_full_disk(self) -> Self {
-        Description { grows_state: false, ..self }
+        self.also_on_full_disk_if(true)
+    }
+
+    fn also_on_full_disk_if(self, is_way_out: bool) -> Self {
+        Description { grows_state: self.grows_state && !is_way_out, ..self }
     }
 
     fn event(self, is_event: bool) -> Self {

@@ -71,6 +71,7 @@ struct Observed {
     clock_offsets: BTreeMap<u64, (i64, Instant)>,
     /// Masters whose disks are full.
     full_masters: StartTimes<u64>,
+    needed_full_masters: StartTimes<u64>,
     /// Since when stores of different builds have been in service.
     mixed_builds: Option<Instant>,
     /// Since when the cluster has been low on space.
@@ -259,9 +260,17 @@ impl Observations {
         }
     }
 
-    /// The disks of these masters are full now.
-    pub fn on_full_disks(&self, masters: BTreeSet<u64>) {
-        update(&mut self.0.lock().full_masters, masters);
+    /// The disks of these masters are full now, and the majority depends on the `needed` ones.
+    pub fn on_full_disks(&self, masters: BTreeSet<u64>, needed: BTreeSet<u64>) {
+        let mut known = self.0.lock();
+        update(&mut known.full_masters, masters);
+        update(&mut known.needed_full_masters, needed);
+    }
+
+    /// A full master on which the majority depends, and for how long it has.
+    pub fn needed_full_master(&self) -> Option<(u64, Duration)> {
+        let known = self.0.lock();
+        known.needed_full_masters.iter().map(|(id, since)| (*id, since.elapsed())).max_by_key(|(_, age)| *age)
     }
 
     /// The observations for a report. `live` contains the stores with a recent heartbeat, and `scrubs` the

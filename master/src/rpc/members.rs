@@ -87,7 +87,7 @@ impl GroupChanges {
         is_enough: impl Fn(&Members) -> bool,
     ) -> Result<Members, Refusal> {
         let began = Instant::now();
-        let limit = Duration::from_millis(MISSED_HEARTBEATS_MAX * RAFT_HEARTBEAT_MS * self.master.time_scale);
+        let limit = self.silence_limit();
         loop {
             let members = self.leader.members_within(began.elapsed()).ok_or(Code::NotLeader)?;
             if is_enough(&members) || members.have_caught_up() || began.elapsed() > limit {
@@ -95,6 +95,20 @@ impl GroupChanges {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    fn silence_limit(&self) -> Duration {
+        Duration::from_millis(MISSED_HEARTBEATS_MAX * RAFT_HEARTBEAT_MS * self.master.time_scale)
+    }
+
+    /// The masters whose next answer is worth a wait: those that have not been silent for as long already.
+    pub(super) fn awaited_masters(&self) -> Vec<u64> {
+        let limit = self.silence_limit();
+        let is_new_leader = self.leader.led_for() < limit;
+        let all = self.leader.members_within(limit).into_iter().flat_map(|members| members.all);
+        all.filter(|(_, member)| is_new_leader || member.live && member.behind_ms.is_none())
+            .map(|(id, _)| id)
+            .collect()
     }
 
     /// Waits a moment until a change is allowed.

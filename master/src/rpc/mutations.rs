@@ -182,12 +182,15 @@ impl Mutations {
         self.reader.query(check).await
     }
 
-    /// On a full disk, refuses changes that grow the state. Once only `LOG_RESERVED_BYTES` are left, refuses
+    /// Refuses changes that grow the state if this disk is full, or too few masters have space. Once only `LOG_RESERVED_BYTES` are left, refuses
     /// all changes, unless the log is about to get space. A retry of an applied change is let through.
     async fn refuse_if_disk_is_full(&self, request: RequestId, grows: bool) -> RpcResult<()> {
         // A follower does not refuse here, but names the leader later.
-        let short_for = self.leader.leading_term().and_then(|_| self.master.disk_space.low_for());
-        let Some(short_for) = short_for else { return Ok(()) };
+        let own = self.master.disk_space.low_for().map(|short_for| (self.master.id, short_for));
+        let full = own.or_else(|| self.leader.observations.needed_full_master().filter(|_| grows));
+        let Some((id, short_for)) = full.filter(|_| self.leader.leading_term().is_some()) else {
+            return Ok(());
+        };
         if !grows && self.master.disk_space.log_left() >= LOG_RESERVED_BYTES {
             return Ok(());
         }
@@ -198,7 +201,7 @@ impl Mutations {
         require(is_settled, Code::Unavailable, "the disk is full; another master may lead")?;
         self.leader.ensure_linearizable().await?;
         let is_answered = self.leader.state().journal().is_answered(request);
-        Ok(require(is_answered, Code::MasterFull, format_args!("master {}", self.master.id))?)
+        Ok(require(is_answered, Code::MasterFull, format_args!("master {id}"))?)
     }
 }
 

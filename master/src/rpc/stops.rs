@@ -11,6 +11,7 @@ use common::wire::client_master::{MaintenanceItem, MasterReply, MasterRequest, M
 use common::wire::health::stops::{StopAction, StopCost, StopVerdict};
 use common::{ClientId, Code, Feature, PeerIdentity, Principal, Refusal, RequestId};
 use master_core::leader::StopCheck;
+use master_core::members::{Member, Members};
 use master_core::{Answer, Command, Reply};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -51,7 +52,10 @@ impl PlannedStops {
         ask: impl FnOnce(&StopCheck) -> Answer<T> + Send + 'static,
     ) -> RpcResult<T> {
         self.leader.ensure_linearizable().await?;
-        let masters = self.group.members_when(|_| !involves_masters).await?;
+        let awaited = if involves_masters { self.group.awaited_masters() } else { vec![] };
+        let have_answered =
+            |now: &Members| awaited.iter().all(|id| now.get(*id).is_ok_and(Member::has_caught_up));
+        let masters = self.group.members_when(have_answered).await?;
         let (state, live) = self.master.live_stores().await?;
         let stops = StopCheck::new(state, live, masters, self.leader.log_time_ns());
         let answer = common_net::task::spawn_blocking(move || ask(&stops)).await;

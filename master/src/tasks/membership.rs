@@ -143,7 +143,8 @@ async fn find_full_disks(master: &Master, others: impl Iterator<Item = (u64, Con
     });
     let own = Some(master.id).filter(|_| master.disk_space.is_low());
     let full = join_all(requests).await.into_iter().flatten().chain(own).collect();
-    master.leader.observations.on_full_disks(full);
+    let needed = master.leader.members().map(|members| members.lacking_space(&full)).unwrap_or_default();
+    master.leader.observations.on_full_disks(full, needed);
 }
 
 /// Completes a membership change that an earlier leader left in joint consensus, where each decision also

@@ -201,11 +201,21 @@ impl LockState {
         both_lock_kinds(file).into_iter().filter_map(|of| self.files.get(&of)).filter(|file| file.was_claimed)
     }
 
-    /// The claims of `kept` that are not lost together with another one.
-    fn untainted(&self, kept: &HashSet<Lockable>) -> HashSet<Lockable> {
-        let all = self.files.iter().map(|(target, file)| (*target, &file.lockers));
-        let (kept, lost): (Vec<_>, Vec<_>) = all.partition(|(target, _)| kept.contains(target));
-        sessions::unrelated(lost.into_iter().map(|(_, lockers)| lockers), kept).into_iter().collect()
+    /// The claims of `kept` that are not lost together with another one. A loss discards the unsent data of its
+    /// file, so it also ends the claim of the other kind.
+    fn untainted(&self, mut kept: HashSet<Lockable>) -> HashSet<Lockable> {
+        loop {
+            let is_lost =
+                |of: &Lockable| self.files.get(of).is_some_and(|file| file.was_claimed) && !kept.contains(of);
+            let stays = |of: &Lockable| kept.contains(of) && !both_lock_kinds(of.file).iter().any(is_lost);
+            let all = self.files.iter().map(|(target, file)| (*target, &file.lockers));
+            let (staying, lost): (Vec<_>, Vec<_>) = all.partition(|(target, _)| stays(target));
+            let left = sessions::unrelated(lost.into_iter().map(|(_, lockers)| lockers), staying);
+            if left.len() == kept.len() {
+                return kept;
+            }
+            kept = left.into_iter().collect();
+        }
     }
 
     fn lose_lease(&mut self, journal: &Arc<Journal>, handles: &Handles) {
@@ -584,7 +594,7 @@ impl LockTable {
         };
         if lease.reclaim(&self.journal, next) {
             let usable =
-                state.untainted(&kept.iter().copied().filter(|target| !may_lack_data(target)).collect());
+                state.untainted(kept.iter().copied().filter(|target| !may_lack_data(target)).collect());
             state.lose_claims_except(&usable, &self.journal, &self.handles);
             kept.difference(&usable).for_each(|target| state.file(&self.journal, *target).set_unconfirmed());
         } else {

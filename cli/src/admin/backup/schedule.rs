@@ -51,7 +51,9 @@ pub async fn run(client: &Client, dir: &Path, period_ms: u64, keep: usize, json:
             write(client, &path, true).await?
         }
     };
-    deleted.extend(remove(dir, series.take_surplus(keep - 1))?);
+    // After a change to a longer period, the file that was found need not be the newest.
+    let is_newest = is_new || series.others.last().is_none_or(|other| *other < series.current);
+    deleted.extend(remove(dir, series.take_surplus((keep - 1).max(usize::from(!is_newest))))?);
 
     if known.is_some_and(|known| known.period_ms < period_ms) {
         client.admin().record_backups(BackupChange::Schedule { period_ms }).await?;

@@ -2,15 +2,15 @@
 //! `forget` removes stores from the list.
 
 use super::{WaitProgress, fetch_health};
+use crate::admin::names::Hosts;
 use crate::admin::replicas;
-use crate::admin::stores::{resolve_server, resolve_stores};
 use crate::admin::strips::CodedRepairs;
-use crate::args::{ServerName, StoreName};
+use crate::args::{Part, TypedName};
 use crate::support::failures::refusal;
 use crate::support::output::{plural, print_json};
 use client::{Client, RepairItem};
 use common::wire::StoreInfo;
-use common::{Code, ServerId, StoreId};
+use common::{Code, Principal, ServerId, StoreId};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,20 +23,19 @@ enum Subject {
 }
 
 impl Subject {
-    /// Refuses a name that fits both a host and a store: a full host could be taken for empty.
-    async fn resolve(client: &Client, name: ServerName) -> anyhow::Result<Subject> {
-        if let Some(store) = name.as_store()
-            && let ServerName::Host(host) = &name
-        {
-            let details = client.store_details().await?;
-            anyhow::ensure!(
-                !details.iter().any(|(_, place)| place.host.eq_ignore_ascii_case(host)),
-                "{host} can mean a host or a store: name the host's chunkserver as `cairn admin servers` shows it, \
-                 or write store:{store}"
-            );
-            return Ok(Subject::Store(store));
+    fn resolve(hosts: &Hosts, name: &TypedName) -> anyhow::Result<Subject> {
+        match hosts.store_or_server(name)? {
+            Part::Store(store) => Ok(Subject::Store(store)),
+            Part::Member(Principal::Server(server)) => Ok(Subject::Server(server)),
+            Part::Member(_) => unreachable!("the parser allows no other members"),
         }
-        resolve_server(client, name).await.map(Subject::Server)
+    }
+
+    fn part(self) -> Part {
+        match self {
+            Subject::Server(server) => Part::Member(Principal::Server(server)),
+            Subject::Store(store) => Part::Store(store),
+        }
     }
 
     fn covers(self, store: &StoreInfo) -> bool {
@@ -53,10 +52,7 @@ impl Subject {
 
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Subject::Server(server) => write!(f, "{server}"),
-            Subject::Store(store) => write!(f, "{store}"),
-        }
+        self.part().fmt(f)
     }
 }
 
@@ -86,19 +82,20 @@ impl Drain {
         format!("{line}; it is down: start it, or take it off the list with `cairn admin forget {subject}`")
     }
 
-    fn show(&self, stores: &[StoreInfo], json: bool) {
+    fn show(&self, stores: &[StoreInfo], hosts: &Hosts, json: bool) {
         // Administrators may not know the ids, which the masters assign, so show the addresses, too.
         let covered = || stores.iter().filter(|store| self.subject.covers(store));
         let addrs = covered().map(|store| store.addr.to_string()).collect::<Vec<_>>().join(", ");
+        let host = hosts.host_of(self.subject.part());
         if !json {
+            let host = host.map(|host| format!(" on {host}")).unwrap_or_default();
             let state = if self.is_done() { "empty, can be removed".into() } else { self.remaining() };
-            println!("{} at {addrs}: {state}", self.subject);
+            println!("{} at {addrs}{host}: {state}", self.subject);
             return;
         }
 
         // A store's object names no server, so that no script takes the whole server for empty.
-        let mut object =
-            json!({"chunks": self.chunks, "copies": self.copies, "safe": self.is_done(), "addrs": addrs});
+        let mut object = json!({"chunks": self.chunks, "copies": self.copies, "safe": self.is_done(), "addrs": addrs, "host": host});
         match self.subject {
             Subject::Server(server) => object["server"] = json!(server.0),
             Subject::Store(store) => object["store"] = json!(store.0),
@@ -160,16 +157,13 @@ impl Drains {
 
 pub async fn drain(
     client: &Client,
-    name: Option<StoreName>,
+    name: Option<TypedName>,
     undo: bool,
     wait: bool,
     json: bool,
 ) -> anyhow::Result<()> {
-    let subject = match name {
-        Some(StoreName::Store(store)) => Some(Subject::Store(store)),
-        Some(StoreName::AllOf(server)) => Some(Subject::resolve(client, server).await?),
-        None => None,
-    };
+    let hosts = Hosts::of_stores(client).await?.in_use();
+    let subject = name.map(|name| Subject::resolve(&hosts, &name)).transpose()?;
     match subject {
         Some(subject) if undo => return end_drain(client, subject, json).await,
         Some(subject) => subject.set_drain(client, true).await?,
@@ -196,7 +190,7 @@ pub async fn drain(
             }
         }
         if !wait || meant.iter().all(|drain| drain.is_done()) {
-            meant.iter().for_each(|drain| drain.show(&stores, json));
+            meant.iter().for_each(|drain| drain.show(&stores, &hosts, json));
             return Ok(());
         }
 
@@ -279,11 +273,19 @@ fn most_common_reason(items: &[RepairItem]) -> Option<&str> {
 }
 
 /// Removes a store, or all of a chunkserver, from the list.
-pub async fn forget(client: &Client, name: StoreName) -> anyhow::Result<()> {
+pub async fn forget(client: &Client, name: TypedName) -> anyhow::Result<()> {
+    let hosts = Hosts::of_stores(client).await?;
+    let subject = Subject::resolve(&hosts, &name)?;
+    let stores = match subject {
+        Subject::Store(store) => vec![store],
+        Subject::Server(server) => hosts.stores_of(server),
+    };
+    anyhow::ensure!(!stores.is_empty(), "{subject}: no such chunkserver; `cairn admin servers` lists them");
+
     // The masters refuse a store that is up or has chunks. Those go first, so that a refused command has
     // changed nothing. The others stay removable, since a store that is down gets no chunks.
     let mut ordered = BTreeSet::new();
-    for store in resolve_stores(client, name).await? {
+    for store in stores {
         let loss = client.loss(store).await?;
         ordered.insert((!loss.up, loss.chunks == 0, store));
     }

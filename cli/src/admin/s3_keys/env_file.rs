@@ -34,7 +34,14 @@ impl KeyPair {
             let value = profile
                 .as_ref()
                 .map_or_else(|| shell_variable(text, name), |lines| profile_value(lines, name));
-            value.with_context(|| format!("needs a line {name}=VALUE"))
+            let value = value.with_context(|| format!("needs a line {name}=VALUE"))?;
+            let is_quoted =
+                ['"', '\''].iter().any(|quote| value.starts_with(*quote) && value.ends_with(*quote));
+            ensure!(
+                profile.is_none() || !is_quoted,
+                "has quotes around the value of {name}, which would be part of the key in a profile; remove them"
+            );
+            Ok(value)
         };
         Ok(KeyPair { id: value(KEY_ID_VAR)?, secret: value(SECRET_VAR)? })
     }
@@ -145,6 +152,7 @@ mod tests {
             let pair = KeyPair::parse(&text).unwrap();
             assert_eq!((&*pair.id, &*pair.secret), ("id", "s/+="), "{text}");
         }
+        assert!(KeyPair::parse(&profile("a", "\"id\"")).is_err_and(|why| why.to_string().contains("quotes")));
         assert!(KeyPair::parse(&(profile("a", "1") + &profile("b", "2"))).is_err());
         assert!(KeyPair::parse(&format!("[default]\naws_access_key_id = 1\n[b]\n{SECRET_VAR}=2")).is_err());
     }

@@ -1,6 +1,7 @@
 //! The command lines of `cairn admin security`, `client` and `certs`.
 
 use super::names::count;
+use super::names::{TypedName, member_name};
 use crate::args::{bytes, nonempty_path};
 use clap::{Args, Subcommand};
 use std::ffi::OsString;
@@ -126,8 +127,8 @@ pub enum CertsCommand {
     /// JSON: `member`, `name`, `removed`.
     Revoke {
         /// Member, as in `admin certs`: m2, cs2, client3
-        #[arg(value_parser = member)]
-        member: common::Principal,
+        #[arg(value_parser = member_name)]
+        member: TypedName,
     },
     /// Replace all certificates, because somebody may have read a master's disk or a backup of its directory
     ///
@@ -187,17 +188,4 @@ impl NewClient {
     pub fn lifetime_ms(&self) -> Option<u64> {
         self.days.map(|days| u64::from(days) * DAY_MS)
     }
-}
-
-/// A member of a cluster with certificates: `m2`, `cs2` or `client3`.
-fn member(text: &str) -> Result<common::Principal, String> {
-    use common::{ClientNumber, Principal, ServerId};
-    let digits = text.trim_start_matches(|c: char| c.is_ascii_lowercase());
-    let found = match &text[..text.len() - digits.len()] {
-        "m" => digits.parse().ok().map(Principal::Master),
-        "cs" => digits.parse().ok().map(|n| Principal::Server(ServerId(n))),
-        "client" => digits.parse().ok().map(|n| Principal::Client(ClientNumber(n))),
-        _ => None,
-    };
-    found.ok_or_else(|| "a member is named as `admin certs` shows it: m2, cs2 or client3".into())
 }

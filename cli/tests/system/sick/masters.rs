@@ -52,3 +52,19 @@ fn the_servers_of_a_host_are_announced_and_ended_together_or_not_at_all() {
     c.ok(&["admin", "maintenance", &host, "--end"]);
     assert_eq!(announced(), 0);
 }
+
+#[test]
+fn simultaneous_callers_get_verdicts_while_a_master_is_down() {
+    let mut c = TestCluster::start(3, 1);
+    c.cluster.kill("m2").unwrap();
+    until("m2 is not missed", || text(&c, &["admin", "health"]).contains("MASTER_DOWN"));
+    std::thread::scope(|scope| {
+        for (name, verdict) in [("m1", "do NOT stop"), ("m2", "Safe to stop"), ("m3", "do NOT stop")] {
+            let c = &c;
+            scope.spawn(move || {
+                let said = text(c, &["admin", "maintenance", name]);
+                assert!(said.contains(verdict), "{name}: {said}");
+            });
+        }
+    });
+}

@@ -126,6 +126,15 @@ impl Members {
         voters().filter(|member| member.live && member.behind_ms.is_none()).count() > voters().count() / 2
     }
 
+    /// The voters among the `full` masters, if the live ones with space are no majority. The state must not grow
+    /// then, since a follower ends when its disk has no room for the log.
+    pub fn lacking_space(&self, full: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let voters = || self.all.iter().filter(|(_, member)| member.votes);
+        let with_space = voters().filter(|(id, member)| member.live && !full.contains(id)).count();
+        let is_majority = with_space > voters().count() / 2;
+        voters().map(|(id, _)| *id).filter(|id| !is_majority && full.contains(id)).collect()
+    }
+
     /// Checks that a master can take over leadership now.
     ///
     /// # Errors
@@ -299,6 +308,16 @@ mod tests {
         let hung = Member { is_running: true, behind_ms: Some(6000), ..Member::default() };
         assert_eq!(hung.standing(), Standing::Behind(6000));
         assert_eq!(Member { is_running: false, ..hung }.standing(), Standing::Down);
+    }
+
+    #[test]
+    fn most_voters_must_be_live_and_have_space() {
+        let mut members = members();
+        assert!(members.lacking_space(&[2, 4].into()).is_empty());
+        assert_eq!(members.lacking_space(&[2, 3, 4].into()), [2, 3].into());
+        members.all.get_mut(&3).expect("it is there").live = false;
+        assert_eq!(members.lacking_space(&[2].into()), [2].into());
+        assert!(members.lacking_space(&[3].into()).is_empty());
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::views::limits::{
 use common::fence::is_holder_fence;
 use common::limits::{CLAIM_RANGES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use common::wire::client_master::backups::BackupChange;
-use common::wire::client_master::snapshots::{SnapshotChange, is_snapshot_of_mirror};
+use common::wire::client_master::snapshots::{MirrorEvent, Schedule, SnapshotChange, is_snapshot_of_mirror};
 use common::wire::client_master::{
     ACL_XATTRS, Condition, Conditional, Mutation, NameChange, ORPHANS_MAX, PUNCH_CHUNKS_MAX, REPORT_FILES_MAX,
 };
@@ -302,8 +302,11 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 SnapshotChange::Release { .. } | SnapshotChange::DeleteByForce { .. } => {
                     any.also_on_full_disk().event(true)
                 }
+                SnapshotChange::Schedule(Schedule([0, 0, 0])) => any.also_on_full_disk().event(true),
                 SnapshotChange::Schedule(_) => any.event(true),
                 SnapshotChange::Mirrors { state: new, adoption, event } => any
+                    // A copy refuses deletions until one of these.
+                    .also_on_full_disk_if(matches!(event, Some(MirrorEvent::Promoted | MirrorEvent::Ended)))
                     .event(event.is_some() || adoption.as_ref().is_some_and(|adoption| adoption.replaces))
                     .conflicts(|conflicts, _| conflicts.conflict_of_mirrors(path, new)),
                 SnapshotChange::Inherit { .. } => any.requires(Feature::GuardedTransfers),
@@ -351,8 +354,12 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
         }
         Mutation::AdoptPolicy { .. } => not_for_limited(Need::Admin).requires(Feature::Tiers),
         Mutation::MaintainMaster { .. } => not_for_limited(Need::Admin).requires(Feature::MasterMaintenance),
-        Mutation::DrainStore { .. } => not_for_limited(Need::Admin).requires(Feature::StoreDrains),
-        Mutation::Drain { .. } | Mutation::Maintain { .. } => not_for_limited(Need::Admin),
+        Mutation::DrainStore { .. } => {
+            not_for_limited(Need::Admin).requires(Feature::StoreDrains).also_on_full_disk()
+        }
+        Mutation::Drain { .. } | Mutation::Maintain { .. } => {
+            not_for_limited(Need::Admin).also_on_full_disk()
+        }
         Mutation::Backups(change) => not_for_limited(Need::ChangeMembers)
             .requires(Feature::BackupRecords)
             .invalid_if(*change == BackupChange::Schedule { period_ms: 0 }, "a schedule needs a period")

@@ -213,6 +213,15 @@ fn no_quota_refuses_a_rollback_that_has_begun_but_it_refuses_a_stream_and_all_ot
 }
 
 #[test]
+fn a_full_master_allows_only_the_changes_that_end_a_role_or_a_schedule() {
+    let grows = |change| master_core::describe_mutation(&manage("/in", change)).grows_state;
+    let mirrors = |event| SnapshotChange::Mirrors { state: MirrorState::default(), adoption: None, event };
+    let events = [Some(MirrorEvent::Promoted), Some(MirrorEvent::Ended), Some(MirrorEvent::Began), None];
+    assert_eq!(events.map(mirrors).map(grows), [false, false, true, true]);
+    assert_eq!([[0, 0, 0], [0, 1, 0]].map(Schedule).map(SnapshotChange::Schedule).map(grows), [false, true]);
+}
+
+#[test]
 fn the_chunks_of_a_deleted_snapshot_are_neither_named_nor_cloned() {
     let mut d = cluster(false);
     let handle = d.state.lookup().stat(b"/out/f").unwrap().open.unwrap();

@@ -56,7 +56,7 @@ fn run_out(locks: &LockTable) {
 
 #[test]
 fn suspended_claims_grant_nothing_and_come_back_unless_they_were_taken() {
-    const OTHER: Lockable = Lockable { flock: true, ..FILE };
+    const OTHER: Lockable = Lockable { file: FileId(8), flock: true };
     let locks = locks();
     let me = CallingProcess(std::process::id());
     locks.set_claimed(ClientId(1), OTHER, [LockRange::ALL].into_iter().collect(), true);
@@ -88,7 +88,10 @@ fn a_session_that_loses_a_lock_loses_its_other_claims_too() {
     let locks = locks();
     let [held, unlocked, shared, unrelated] =
         [8, 9, 10, 11].map(|n| Lockable { file: FileId(n), flock: false });
-    for (target, process) in [(held, 1), (held, 2), (unlocked, 1), (shared, 2), (unrelated, 3)] {
+    let other_kind = Lockable { flock: true, ..shared };
+    for (target, process) in
+        [(held, 1), (held, 2), (unlocked, 1), (shared, 2), (unrelated, 3), (other_kind, 4)]
+    {
         locks.set_claimed(ClientId(1), target, [LockRange::ALL].into_iter().collect(), true);
         locks.try_lock(&LockRequest { target, ..request(process, 0, 9, false) }).unwrap();
     }
@@ -96,14 +99,19 @@ fn a_session_that_loses_a_lock_loses_its_other_claims_too() {
     run_out(&locks);
     // The holder is killed during the outage.
     locks.unlock(FILE, 1, 0, u64::MAX).unwrap();
-    locks.on_reclaimed(ClientId(1), ClientId(2), &[held, unlocked, shared, unrelated].into(), Duration::MAX);
+    locks.on_reclaimed(
+        ClientId(1),
+        ClientId(2),
+        &[held, unlocked, shared, unrelated, other_kind].into(),
+        Duration::MAX,
+    );
 
     assert_eq!(
         [held, unlocked, shared, unrelated].map(|of| locks.has_claim(of.file)),
         [false, false, false, true]
     );
     let returned: HashSet<_> = locks.idle_claims(Duration::MAX).into_iter().collect();
-    assert_eq!(returned, [held, unlocked, shared].into());
+    assert_eq!(returned, [held, unlocked, shared, other_kind].into());
 }
 
 #[tokio::test]

@@ -142,20 +142,22 @@ impl Trees<'_> {
         }
 
         names.pop();
-        let lost_depth = self.depth_of_lost_directories(key, from, &names);
-        let depth_of_last = names.len();
         missing.below = from;
-        let mut names = &names[..];
-        while let Some(child) = names.first().and_then(|name| tree.child(missing.below, name)) {
+        let mut existing = 0;
+        while let Some(child) = names.get(existing).and_then(|name| tree.child(missing.below, name)) {
             missing.below = child;
-            names = &names[1..];
+            existing += 1;
         }
-        if names.is_empty() || !tree.is_directory(missing.below) || !tree.is_live(missing.below) {
+        if existing == names.len() || !tree.is_directory(missing.below) || !tree.is_live(missing.below) {
             return missing;
         }
 
-        let deleted = self.directories_deleted_since(by, key, missing.below, names);
+        // The search begins at the top, since an existing directory may itself stand for a deleted one.
+        let former = &names[..self.shared_depth(key, from, &names)];
+        let deleted = self.directories_deleted_since(by, key, from, former);
         let known = self.former_ancestors(key);
+        let trashed = Route::of(&self.namespace.trash().entries()[&key].path);
+        let is_s3_key = trashed.is_ok_and(|route| route.from != ROOT && route.names.len() > 1);
         let mut above: Option<TrashKey> = None;
         for (depth, name) in names.iter().enumerate() {
             // A directory has left with the tree above it, or before that.
@@ -165,24 +167,22 @@ impl Trees<'_> {
             let candidates =
                 entries.map(|(_, key)| *key).chain(inner.filter(|(_, id)| tree.is_directory(*id)));
             above = candidates.min_by_key(|(_, id)| !known.contains(id));
+
             let original = match above {
+                _ if depth < existing => continue,
+                _ if depth >= former.len() => Original::None,
                 Some((_, id)) => Original::Deleted(id),
-                None if depth_of_last - names.len() + depth < lost_depth => Original::Unknown,
-                None => Original::None,
+                None if is_s3_key => Original::None,
+                None => Original::Unknown,
             };
             missing.originals.push((name.to_vec(), original));
         }
         missing
     }
 
-    /// How many of these directories, which begin at `from`, an entry of the trash had above it. Those of an S3 key
-    /// do not count, since its deletion has removed them.
-    fn depth_of_lost_directories(self, key: TrashKey, from: FileId, names: &[&[u8]]) -> usize {
-        let trashed = &self.namespace.trash().entries()[&key];
-        if Route::of(&trashed.path).is_ok_and(|route| route.from != ROOT && route.names.len() > 1) {
-            return 0;
-        }
-        let former = self.trashed_path(None, trashed, &mut BTreeMap::new());
+    /// How many of these directories, which begin at `from`, an entry of the trash had above it.
+    fn shared_depth(self, key: TrashKey, from: FileId, names: &[&[u8]]) -> usize {
+        let former = self.trashed_path(None, &self.namespace.trash().entries()[&key], &mut BTreeMap::new());
         let start = self.namespace.tree().path_of(from).unwrap_or_default();
         let (Ok(former), Ok(start)) = (Route::of(&former), Route::of(&start)) else { return names.len() };
         let rest = former.names.strip_prefix(&start.names[..]).unwrap_or_default();

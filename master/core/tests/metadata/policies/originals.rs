@@ -109,6 +109,17 @@ fn undelete_makes_directories_like_those_of_a_tree_that_stays_in_the_trash() {
 }
 
 #[test]
+fn undelete_finds_an_original_below_a_directory_that_it_has_made_before() {
+    let mut d = private_home(RULES);
+    put(&mut d, "/keep/ann/note");
+    let before = directories(&d);
+    [LETTER, "/keep/ann/note", "/keep/ann"].into_iter().for_each(|path| drop(done(&mut d, remove(path))));
+    done(&mut d, undelete("/keep/ann/note"));
+    done(&mut d, undelete(LETTER));
+    assert_eq!(directories(&d), before);
+}
+
+#[test]
 fn undelete_makes_a_directory_private_if_its_original_is_unknown() {
     let mut d = private_home(RULES);
     done(&mut d, remove(LETTER));
@@ -132,6 +143,9 @@ fn undelete_makes_a_directory_private_if_its_original_is_unknown() {
 fn undelete_makes_usual_directories_for_a_new_place_and_for_a_key() {
     let mut d = private_home(RULES);
     done(&mut d, remove(LETTER));
+    done(&mut d, mkdir("/keep/new"));
+    give(&mut d, "/keep/new", 0o777, 9);
+    done(&mut d, remove("/keep/new"));
     done(&mut d, Mutation::Undelete { path: LETTER.into(), to: "/keep/new/letter".into() });
     assert_eq!(rights(&d, "/keep/new"), (0o755, 0));
 

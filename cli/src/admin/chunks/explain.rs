@@ -109,7 +109,7 @@ fn describe_store(stores: &[StoreInfo], id: StoreId) -> String {
     format!("on {} in rack {} at {}{state}", s.server, s.rack, s.addr)
 }
 
-pub(super) fn describe_owner(handle: ChunkHandle, report: &ChunkReport) -> String {
+pub fn describe_owner(handle: ChunkHandle, report: &ChunkReport) -> String {
     let of = match &report.path {
         Some(path) => printable(path),
         None => format!("a deleted file ({})", report.file),
