@@ -395,7 +395,15 @@ fn a_killed_write_that_never_reaches_the_mount_does_not_stay_in_the_page_cache()
     let mut writer = writer.spawn().unwrap();
     writer.stderr.take().unwrap().read_exact(&mut [0]).unwrap();
 
-    let stopped = Paused::new(Some(worker_of(&m.process)));
+    let worker = worker_of(&m.process);
+    let stopped = Paused::new(Some(worker));
+    // The threads stop one by one, and one that still runs would take the request.
+    until("a thread of the mount still runs", || {
+        let mut threads = fs::read_dir(format!("/proc/{worker}/task")).unwrap().flatten();
+        threads.all(|thread| {
+            fs::read_to_string(thread.path().join("status")).is_ok_and(|status| status.contains("State:\tT"))
+        })
+    });
     writer.stdin.take().unwrap().write_all(b"\n").unwrap();
     let proc_file = |name| fs::read_to_string(format!("/proc/{}/{name}", writer.id())).unwrap();
     until("the write does not wait", || proc_file("wchan").starts_with("request_wait"));
