@@ -27,8 +27,8 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::ForgetClients => Some(("crowd", 0)),
         Mutant::LastRoundWithTail => Some(("beyond", 40)),
         Mutant::ServeAfterSession => Some(("long", 15)),
-        Mutant::OneSegmentSynced => Some(("long", 412)),
-        Mutant::SurvivorWithoutTail => Some(("survivor-snapshots", 1991)),
+        Mutant::OneSegmentSynced => Some(("long", 444)),
+        Mutant::SurvivorWithoutTail => Some(("survivor-snapshots", 2194)),
         Mutant::CutMoves => Some(("checkpoints", 1025)),
         Mutant::LedAsNew => Some(("cradles", 174)),
         Mutant::ConfirmOnce => Some(("net-power", 722)),
@@ -57,7 +57,7 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::CutUnheard => Some(("truncations", 728)),
         Mutant::MadeAfterCut => Some(("emptyings", 3)),
         Mutant::CloneAdmits => Some(("clones", 452)),
-        Mutant::CloneTwice => Some(("clones-power", 2279)),
+        Mutant::CloneTwice => Some(("clones-power", 2945)),
         Mutant::OldImageServes => Some(("images", 0)),
         Mutant::ReadUncompared => Some(("recent-images", 2)),
         Mutant::OutdatedRecovered => Some(("recovery-losses", 22)),
@@ -76,7 +76,7 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::EpochsMixed => Some(("coded-streams", 0)),
         Mutant::StripReadShort => Some(("coded", 5)),
         Mutant::OldReplicaRecovered => Some(("coded-recovery", 223)),
-        Mutant::StripsStillServe => Some(("coded-net", 56)),
+        Mutant::StripsStillServe => Some(("coded-net", 128)),
         Mutant::PrimaryMovesBack => Some(("client-links", 0)),
         Mutant::MovesWithoutSpare => Some(("client-links", 3)),
         Mutant::LabelForgotten => Some(("years", 8)),
@@ -205,8 +205,13 @@ fn find(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
     switch::set(Some(mutant));
     let found = match plan_for(mutant).filter(|_| runs == RUNS) {
         Some(plan) => {
-            let plan: Plan = serde_json::from_str(plan).unwrap();
-            run(&plan).err().map(|failure| (plan.scenario, plan.seed, 1, failure.message))
+            // Any change of the stores' timing changes a run, so the same faults are also tried with later seeds.
+            let mut plan: Plan = serde_json::from_str(plan).unwrap();
+            let first = plan.seed;
+            (0..runs).find_map(|n| {
+                plan.seed = first + n;
+                Some((plan.scenario.clone(), plan.seed, n + 1, run(&plan).err()?.message))
+            })
         }
         None if is_about_delays(mutant) => (0..runs).find_map(|n| {
             let seed = made_for(mutant).map_or(0, |(_, first)| first) + n;

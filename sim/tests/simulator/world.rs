@@ -129,7 +129,7 @@ worlds! {
     clients_decode_chunks_that_change: "coded-streams", 15;
     the_masters_of_coded_chunks_are_recovered: "coded-recovery", 30;
     stores_that_were_set_back_find_what_they_lack: "inventories", 20;
-    complete_stores_miss_nothing_in_their_inventories: "coded-inventories", 10;
+    complete_stores_miss_nothing_in_their_inventories: "coded-inventories", 30;
     disks_seek_and_stores_guess_their_kind: "hard-disks", 400;
     disks_seek_while_stores_lose_power: "hard-disks-power", 30;
     chunks_are_coded_on_disks_that_seek: "hard-disks-coded", 30;
