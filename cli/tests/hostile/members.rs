@@ -117,6 +117,11 @@ fn members_do_no_harm_to_what_they_may_not_change() {
             (names, client.open(b"/kept").await.unwrap().read_at(0, 99).await.unwrap())
         })
     };
+    // The writer reports the length in the background, which would pass for a change.
+    let began = std::time::Instant::now();
+    while look().0[1].length == 0 {
+        assert!(began.elapsed() < crate::ANSWER_LIMIT, "the length of the file is not reported");
+    }
     let before = look();
     let mut hostile = Hostile::new(seed, limited.cluster(), file, config.handle);
     let mut sent = 0;
