@@ -83,7 +83,7 @@ struct FileLocks {
     /// Must be held to change the claim.
     claim_mutex: Arc<tokio::sync::Mutex<()>>,
     used_at: Instant,
-    /// Who has locked under this claim.
+    /// The sessions (see `setsid(2)`) of the processes that have taken a lock since the mount got this claim.
     lockers: Sessions,
     tenure: Tenure,
     /// Shows the next worker that this file may have a claim.

@@ -21,13 +21,14 @@ const NOT_RECORDED: &str =
     "the masters watch backups only from state machine version 16 on: finish their upgrade";
 
 pub async fn run(client: &Client, dir: &Path, period_ms: u64, keep: usize, json: bool) -> anyhow::Result<()> {
-    // The time is asked for afterwards, so that only a wrong clock can have made a file with a later name.
+    // List the files before reading the masters' clock. Then only a wrong clock can have named one after that time.
     let names = names_in(dir);
     let status = client.admin().backup_status().await?.context(
         "no backup was made, since the leading master is of an earlier version: upgrade it, or leave out --every",
     )?;
     let known = status.record.schedule;
-    // The masters also miss a backup that never succeeds. But only a success makes them more patient.
+    // Record a new or shorter period first, so that health also reports a backup that never succeeds. A longer
+    // period is recorded only after a success, or a failed command would end the warning.
     if known.is_none_or(|known| known.period_ms > period_ms)
         && !client.admin().record_backups(BackupChange::Schedule { period_ms }).await?
     {
@@ -46,7 +47,7 @@ pub async fn run(client: &Client, dir: &Path, period_ms: u64, keep: usize, json:
     let (bytes, made) = match found {
         Some(found) => found,
         None => {
-            // A run that was killed may have left one too many, and so no room for the next.
+            // A killed run may have left one backup more than `keep`, and so no space for the new one.
             deleted = remove(dir, series.take_surplus(keep))?;
             write(client, &path, true).await?
         }
