@@ -522,7 +522,7 @@ impl Filesystem for Dispatcher {
             owner: lock_owner.0,
             handle: fh.0,
             pid,
-            session: CallingProcess(pid).session(),
+            descent: None,
             is_blocking: false,
         };
         let conflict = call.run(async move |mount| mount.find_conflict(wanted).await);
@@ -555,7 +555,7 @@ impl Filesystem for Dispatcher {
             owner: lock_owner.0,
             handle: fh.0,
             pid,
-            session: CallingProcess(pid).session(),
+            descent: None,
             is_blocking: sleep,
         };
         self.change_lock(req, wanted, typ, reply);
@@ -580,7 +580,7 @@ impl Filesystem for Dispatcher {
             owner: lock_owner.0,
             handle: fh.0,
             pid,
-            session: CallingProcess(pid).session(),
+            descent: None,
             is_blocking: sleep,
         };
         self.change_lock(req, wanted, typ, reply);

@@ -5,19 +5,20 @@
 
 mod fencing;
 mod lease;
+mod lockers;
 mod processes;
 mod renewal;
-mod sessions;
 pub(crate) mod table;
 pub(crate) mod ticket;
 
 use crate::handles::Handles;
 use crate::handles::unfinished::Subject;
 use crate::journal::{InheritedRecords, Journal};
-use crate::kernel::{Errno, Outcome, interruptible, is_killed};
+use crate::kernel::{CallingProcess, Errno, Outcome, interruptible, is_killed};
 use client::{Client, Error, OpenFile, boot_time};
 use common::{ClientId, Code, FileId, LockRange, LockRanges, Lockable};
 use futures::future::BoxFuture;
+use lockers::Descent;
 use std::sync::Arc;
 use std::time::Duration;
 use table::{LockAttempt, LockRequest, LockTable, both_lock_kinds};
@@ -95,9 +96,19 @@ impl Locks {
 
     pub async fn lock(self: &Arc<Self>, request: LockRequest, revalidate: Revalidate<'_>) -> Outcome<()> {
         self.table.mark_used();
+        let request = LockRequest { descent: self.descent_of(&request).await, ..request };
         let locked = self.acquire(&request, revalidate).await;
         // The claim may now exceed the locked ranges, as after a failed request or a downgraded lock.
         locked.and(self.return_if_contended(request.target).await)
+    }
+
+    /// Reads `/proc` only for the first lock that a session takes under a claim.
+    async fn descent_of(&self, request: &LockRequest) -> Option<Descent> {
+        let caller = CallingProcess(request.pid);
+        match self.table.descent_in(request.target, caller.session()) {
+            Some(known) => known,
+            None => client::task::spawn_blocking(move || Descent::of(caller)).await.ok()?,
+        }
     }
 
     async fn acquire(self: &Arc<Self>, request: &LockRequest, revalidate: Revalidate<'_>) -> Outcome<()> {

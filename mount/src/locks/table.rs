@@ -3,8 +3,8 @@
 mod records;
 
 use super::lease::{Lease, LeaseStep, Tenure};
+use super::lockers::{self, Descent, Lockers};
 use super::processes::{HolderToken, LockingProcesses};
-use super::sessions::{self, Sessions};
 use crate::handles::{Handles, is_writer};
 use crate::journal::{Journal, Record};
 use crate::kernel::{CallingProcess, Errno, Outcome};
@@ -33,7 +33,8 @@ pub struct LockRequest {
     /// The file handle through which the lock is requested.
     pub handle: u64,
     pub pid: u32,
-    pub session: u32,
+    /// `Locks::lock` looks this up.
+    pub descent: Option<Descent>,
     pub is_blocking: bool,
 }
 
@@ -83,8 +84,8 @@ struct FileLocks {
     /// Must be held to change the claim.
     claim_mutex: Arc<tokio::sync::Mutex<()>>,
     used_at: Instant,
-    /// The sessions (see `setsid(2)`) of the processes that have taken a lock since the mount got this claim.
-    lockers: Sessions,
+    /// The programs that have taken a lock since the mount got this claim.
+    lockers: Lockers,
     tenure: Tenure,
     /// Shows the next worker that this file may have a claim.
     _record: Record,
@@ -137,7 +138,7 @@ impl FileLocks {
             is_unconfirmed: false,
             claim_mutex: Arc::default(),
             used_at: Instant::now(),
-            lockers: Sessions::NONE,
+            lockers: Lockers::NONE,
             tenure: Tenure::default(),
             _record: record,
         }
@@ -210,7 +211,7 @@ impl LockState {
             let stays = |of: &Lockable| kept.contains(of) && !both_lock_kinds(of.file).iter().any(is_lost);
             let all = self.files.iter().map(|(target, file)| (*target, &file.lockers));
             let (staying, lost): (Vec<_>, Vec<_>) = all.partition(|(target, _)| stays(target));
-            let left = sessions::unrelated(lost.into_iter().map(|(_, lockers)| lockers), staying);
+            let left = lockers::unrelated(lost.into_iter().map(|(_, lockers)| lockers), staying);
             if left.len() == kept.len() {
                 return kept;
             }
@@ -264,7 +265,7 @@ impl LockState {
             return LockAttempt::Unclaimed;
         }
 
-        file.lockers.add(request.session);
+        file.lockers.add(request.descent);
         file.was_locked_for_writing |= request.range.exclusive;
         let claim = file.tenure.clone();
         let process = self.processes.on_locked(request.pid, request.target.file, &claim);
@@ -421,6 +422,11 @@ impl LockTable {
         let file = state.files.get(&request.target)?;
         let conflict = file.conflicts(request).pop().map(|(_, range, pid)| (range, pid));
         (conflict.is_some() || !state.is_suspended() && file.may_grant(&request.range)).then_some(conflict)
+    }
+
+    /// See `Lockers::descent_in`.
+    pub(super) fn descent_in(&self, target: Lockable, session: u32) -> Option<Option<Descent>> {
+        self.state().files.get(&target)?.lockers.descent_in(session)
     }
 
     pub fn has_locked(&self, target: Lockable, owner: u64) -> bool {

@@ -115,25 +115,42 @@ fn locks_outlive_a_leader_and_end_with_their_machine() {
     assert!(!is_locked(again.try_lock()));
 }
 
+/// Locks a file from a new session, and with `is_service` also from a new control group.
+fn lock_from_new_session(file: &File, is_service: bool) {
+    const IN_NEW_CGROUP: &str = r#"
+        own=$(findmnt -fnt cgroup2 -o TARGET)$(sed -n 's/^0:://p' /proc/self/cgroup)
+        group=$(mktemp -d "$own/cairn-test-XXXXXXXX") || exit
+        trap 'rmdir "$group"' EXIT
+        sh -c 'echo 0 > "$0/cgroup.procs" && exec flock 0' "$group"
+    "#;
+    let mut command = Command::new("setsid");
+    command.args(["--wait", "sh", "-c", if is_service { IN_NEW_CGROUP } else { "flock 0" }]);
+    assert!(command.stdin(file.try_clone().unwrap()).status().unwrap().success());
+}
+
 #[test]
 fn a_silent_mount_gets_back_the_locks_and_writes_that_nobody_has_taken() {
-    if !require(&[Need::Fuse]) {
+    if !require(&[Need::Fuse, Need::Root]) {
         return;
     }
     let m = small_cluster(&[]);
     let sleeps = m.again("sleeps", &[]);
     let evicted = m.again("evicted", &[]);
-    ["kept", "taken", "tested", "evicted", "journal"]
+    ["kept", "taken", "tested", "evicted", "journal", "daemon"]
         .iter()
         .for_each(|name| fs::write(m.at(name), "old").unwrap());
-    let files = [(&sleeps, "kept"), (&sleeps, "taken"), (&sleeps, "tested"), (&evicted, "evicted")];
+    let files = [
+        (&sleeps, "kept"),
+        (&sleeps, "taken"),
+        (&sleeps, "tested"),
+        (&evicted, "evicted"),
+        (&sleeps, "daemon"),
+    ];
     let files = files.map(|(mount, name)| open(&mount.point.join(name)));
-    // Other sessions take these locks, since one that loses a lock loses all its others.
-    for file in [&files[0], &files[2]] {
-        let locked =
-            Command::new("setsid").args(["--wait", "flock", "0"]).stdin(file.try_clone().unwrap()).status();
-        assert!(locked.unwrap().success());
-    }
+    // A service that loses a lock loses all its others, also those of its daemons.
+    lock_from_new_session(&files[0], true);
+    lock_from_new_session(&files[2], true);
+    lock_from_new_session(&files[4], false);
     files[1].lock().and_then(|()| files[3].lock()).unwrap();
     let rival = open(&m.at("taken"));
     let locks = m.runtime.block_on(m.client.locks()).unwrap();
@@ -147,7 +164,7 @@ fn a_silent_mount_gets_back_the_locks_and_writes_that_nobody_has_taken() {
         rival.lock().unwrap();
         rival.write_all_at(b"own", 0).and_then(|()| rival.sync_all()).and_then(|()| rival.unlock()).unwrap();
         let lapsed = || m.runtime.block_on(m.client.lapsed_locks()).unwrap();
-        until("the claims do not lapse", || lapsed().len() == 3);
+        until("the claims do not lapse", || lapsed().len() == 4);
         m.runtime.block_on(async {
             m.client.evict(claim_of(b"/evicted").holder).await.unwrap();
             let tester = m.client.begin_locks("tester".into()).await.unwrap();
@@ -158,9 +175,9 @@ fn a_silent_mount_gets_back_the_locks_and_writes_that_nobody_has_taken() {
         waiting.join().unwrap().unwrap();
     });
 
-    let [kept, taken, tested, evicted] = files;
+    let [kept, taken, tested, evicted, daemon] = files;
     kept.sync_all().unwrap();
-    assert_eq!([&taken, &tested, &evicted].map(|file| is_eio(file.sync_all())), [true; 3]);
+    assert_eq!([&taken, &tested, &evicted, &daemon].map(|file| is_eio(file.sync_all())), [true; 4]);
     assert!(is_eio(fs::remove_file(sleeps.point.join("journal"))), "this process has lost a lock");
     drop((taken, tested));
     fs::remove_file(sleeps.point.join("journal")).unwrap();

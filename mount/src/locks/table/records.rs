@@ -1,7 +1,7 @@
 //! Saves the locks in the journal, and restores them. A holder id is not tied to a process, so the next
 //! worker keeps using it.
 
-use super::{FileLocks, Lease, LockTable, OwnerLocks, Sessions};
+use super::{Descent, FileLocks, Lease, LockTable, OwnerLocks};
 use crate::journal::{InheritedRecords, Journal, Record, RecordKind, words_of};
 use crate::kernel::CallingProcess;
 use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Time};
@@ -57,10 +57,7 @@ impl LockTable {
             let claim = state.file(&self.journal, lockable(file, flock)).tenure.clone();
             held._process = state.processes.on_locked(held.pid, FileId(file), &claim);
             let locks = state.file(&self.journal, lockable(file, flock));
-            match CallingProcess(held.pid).session() {
-                0 => locks.lockers = Sessions::Any,
-                session => locks.lockers.add(session),
-            }
+            locks.lockers.add(Descent::of(CallingProcess(held.pid)));
             locks.owners.insert(owner, held);
         }
 

@@ -14,7 +14,7 @@ fn request(owner: u64, first: u64, last: u64, exclusive: bool) -> LockRequest {
         owner,
         handle: owner * 10,
         pid: owner as u32,
-        session: owner as u32,
+        descent: Some(Descent { session: owner as u32, cgroup: owner }),
         is_blocking: false,
     }
 }
