@@ -102,10 +102,10 @@ impl Locks {
         locked.and(self.return_if_contended(request.target).await)
     }
 
-    /// Reads `/proc` only for the first lock that a session takes under a claim.
+    /// Reads `/proc` only for the first lock that a process takes under a claim.
     async fn descent_of(&self, request: &LockRequest) -> Option<Descent> {
         let caller = CallingProcess(request.pid);
-        match self.table.descent_in(request.target, caller.session()) {
+        match self.table.descent_of(request, caller.session()) {
             Some(known) => known,
             None => client::task::spawn_blocking(move || Descent::of(caller)).await.ok()?,
         }
@@ -303,7 +303,9 @@ impl Locks {
         if self.table.is_suspended() {
             return self.table.set_unconfirmed(target);
         }
-        let Err(e) = self.client.unclaim(holder, target, keep, recalled).await else { return };
+        let Err(e) = self.client.unclaim(holder, target, keep, recalled).await else {
+            return self.table.on_returned(holder, target);
+        };
         if e.code() == Some(Code::ClientEnded) {
             self.table.on_holder_refused(holder);
         } else {

@@ -3,14 +3,16 @@
 //! One lock often guards several files. If another machine has taken it during an outage, the unsent data of those
 //! files must not return either. A lock passes to child processes, and `flock FILE COMMAND` takes it for another one.
 //! So programs count together if they share a session or a control group: a daemon leaves only the former, and
-//! `systemd-run --scope` only the latter.
+//! `systemd-run --scope` only the latter. A process that leaves both is still known by its id.
 
 use crate::kernel::CallingProcess;
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// More sessions of one claim count as all programs.
 const SESSIONS_MAX: usize = 16;
+/// The number of a claim's latest lockers that are known by their ids.
+const PROCESSES_MAX: usize = 64;
 
 /// What a process has inherited from the programs that it works for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,10 +28,6 @@ impl Descent {
         let session = Some(process.session()).filter(|session| *session != 0)?;
         Some(Descent { session, cgroup: hash_of_cgroup(&process.read_proc("cgroup")?) })
     }
-
-    fn ties(self) -> [Tie; 2] {
-        [Tie::Session(self.session), Tie::Cgroup(self.cgroup)]
-    }
 }
 
 /// Hashes the lines of `/proc/PID/cgroup` by which services are told apart. Others come and go with their hierarchies.
@@ -43,6 +41,7 @@ fn hash_of_cgroup(lines: &str) -> u64 {
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Tie {
+    Process(u32),
     Session(u32),
     Cgroup(u64),
     Unknown,
@@ -50,28 +49,39 @@ enum Tie {
 
 #[derive(Clone, Debug)]
 pub(super) enum Lockers {
-    These(Vec<Descent>),
+    These { descents: Vec<Descent>, processes: VecDeque<(u32, Descent)> },
     Any,
 }
 
 impl Lockers {
-    pub const NONE: Lockers = Lockers::These(vec![]);
+    pub const NONE: Lockers = Lockers::These { descents: vec![], processes: VecDeque::new() };
 
     /// Adds a locker. One of unknown descent can be related to any other.
-    pub fn add(&mut self, locker: Option<Descent>) {
-        match (&mut *self, locker) {
-            (Lockers::These(known), Some(locker)) if known.contains(&locker) => {}
-            (Lockers::These(known), Some(locker)) if known.len() < SESSIONS_MAX => known.push(locker),
-            _ => *self = Lockers::Any,
+    pub fn add(&mut self, pid: u32, descent: Option<Descent>) {
+        let Lockers::These { descents, processes } = self else { return };
+        let fits = |descent: &Descent| descents.contains(descent) || descents.len() < SESSIONS_MAX;
+        let Some(descent) = descent.filter(fits) else { return *self = Lockers::Any };
+        if !descents.contains(&descent) {
+            descents.push(descent);
+        }
+        if !processes.contains(&(pid, descent)) {
+            processes.truncate(PROCESSES_MAX - 1);
+            processes.push_front((pid, descent));
         }
     }
 
-    /// The descent that a further locker of this session counts as. The outer `None` means that it must be looked up.
-    pub fn descent_in(&self, session: u32) -> Option<Option<Descent>> {
-        match self {
-            Lockers::These(known) => known.iter().find(|known| known.session == session).copied().map(Some),
-            Lockers::Any => Some(None),
-        }
+    /// The descent that a process counts as if it locks again. The outer `None` means that it must be looked up.
+    pub fn descent_of(&self, pid: u32, session: u32) -> Option<Option<Descent>> {
+        let Lockers::These { processes, .. } = self else { return Some(None) };
+        let known = processes.iter().find(|(known, descent)| *known == pid && descent.session == session);
+        known.map(|(_, descent)| Some(*descent))
+    }
+
+    fn ties(&self) -> Vec<Tie> {
+        let Lockers::These { descents, processes } = self else { return vec![Tie::Unknown] };
+        let of_descents =
+            descents.iter().flat_map(|one| [Tie::Session(one.session), Tie::Cgroup(one.cgroup)]);
+        of_descents.chain(processes.iter().map(|(pid, _)| Tie::Process(*pid))).collect()
     }
 }
 
@@ -82,22 +92,20 @@ pub(super) fn unrelated<'a, T>(
 ) -> Vec<T> {
     let mut by_tie = HashMap::<Tie, Vec<usize>>::new();
     for (index, (_, lockers)) in kept.iter().enumerate() {
-        let mut add = |tie| by_tie.entry(tie).or_default().push(index);
-        match lockers {
-            Lockers::These(all) => all.iter().flat_map(|one| one.ties()).for_each(add),
-            Lockers::Any => add(Tie::Unknown),
-        }
+        lockers.ties().into_iter().for_each(|tie| by_tie.entry(tie).or_default().push(index));
     }
 
     let mut is_lost = vec![false; kept.len()];
     let mut unvisited: Vec<&Lockers> = lost.into_iter().collect();
     while let Some(lockers) = unvisited.pop() {
         let related: Vec<_> = match lockers {
-            Lockers::These(all) if all.is_empty() => vec![],
-            Lockers::These(all) => {
-                let ties = all.iter().flat_map(|one| one.ties()).chain([Tie::Unknown]);
-                ties.filter_map(|tie| by_tie.remove(&tie)).collect()
-            }
+            Lockers::These { descents, .. } if descents.is_empty() => vec![],
+            Lockers::These { .. } => lockers
+                .ties()
+                .into_iter()
+                .chain([Tie::Unknown])
+                .filter_map(|tie| by_tie.remove(&tie))
+                .collect(),
             Lockers::Any => std::mem::take(&mut by_tie).into_values().collect(),
         };
         for index in related.into_iter().flatten() {
@@ -117,7 +125,7 @@ mod tests {
     fn of(sessions: impl IntoIterator<Item = u32>) -> Lockers {
         let mut lockers = Lockers::NONE;
         for session in sessions {
-            lockers.add(Some(Descent { session, cgroup: u64::from(session / 10) }));
+            lockers.add(session, Some(Descent { session, cgroup: u64::from(session / 10) }));
         }
         lockers
     }
@@ -128,7 +136,12 @@ mod tests {
         let left = |lost: Lockers, count: usize| unrelated([&lost], (0..count).zip(&claims).collect());
         assert_eq!(left(of([10]), 4), [2, 3]);
         assert_eq!(left(of([31]), 4), [0, 1, 3], "a daemon has begun a session of its own");
-        assert_eq!(left(Lockers::These(vec![Descent { session: 30, cgroup: 9 }]), 4), [0, 1, 3]);
+        for (pid, session) in [(7, 30), (30, 7)] {
+            let mut moved = Lockers::NONE;
+            moved.add(pid, Some(Descent { session, cgroup: 9 }));
+            assert_eq!(moved.descent_of(pid + 1, session), None, "another process may be in another group");
+            assert_eq!(left(moved, 4), [0, 1, 3]);
+        }
         assert_eq!(left(of([]), 5), [0, 1, 2, 3, 4], "nobody has used the lost claim");
         assert_eq!(left(of([90]), 5), [3], "the last claim has had too many sessions to tell");
     }

@@ -250,7 +250,9 @@ impl LockState {
     }
 
     fn file(&mut self, journal: &Arc<Journal>, target: Lockable) -> &mut FileLocks {
-        self.files.entry(target).or_insert_with(|| FileLocks::new(records::claim_record(journal, target)))
+        self.files
+            .entry(target)
+            .or_insert_with(|| FileLocks::new(records::claim_record(journal, target, false)))
     }
 
     fn try_lock(&mut self, journal: &Arc<Journal>, request: &LockRequest) -> LockAttempt {
@@ -265,7 +267,7 @@ impl LockState {
             return LockAttempt::Unclaimed;
         }
 
-        file.lockers.add(request.descent);
+        file.lockers.add(request.pid, request.descent);
         file.was_locked_for_writing |= request.range.exclusive;
         let claim = file.tenure.clone();
         let process = self.processes.on_locked(request.pid, request.target.file, &claim);
@@ -424,9 +426,9 @@ impl LockTable {
         (conflict.is_some() || !state.is_suspended() && file.may_grant(&request.range)).then_some(conflict)
     }
 
-    /// See `Lockers::descent_in`.
-    pub(super) fn descent_in(&self, target: Lockable, session: u32) -> Option<Option<Descent>> {
-        self.state().files.get(&target)?.lockers.descent_in(session)
+    /// See `Lockers::descent_of`.
+    pub(super) fn descent_of(&self, request: &LockRequest, session: u32) -> Option<Option<Descent>> {
+        self.state().files.get(&request.target)?.lockers.descent_of(request.pid, session)
     }
 
     pub fn has_locked(&self, target: Lockable, owner: u64) -> bool {
@@ -466,7 +468,7 @@ impl LockTable {
         let file = state.file(&self.journal, target);
         file.claimed = ranges;
         file.has_wide_claim = is_wide;
-        file.was_claimed = true;
+        file.set_was_claimed(&self.journal, target, true);
         file.is_unconfirmed = false;
     }
 
@@ -492,6 +494,18 @@ impl LockTable {
         file.has_wide_claim = false;
         file.is_unconfirmed = false;
         Some((holder, needed))
+    }
+
+    /// Records that the masters have taken back all of a claim. The entry can stay for a program that waits for the
+    /// file, and must not count as a claim that was lost.
+    pub(super) fn on_returned(&self, holder: ClientId, target: Lockable) {
+        let mut state = self.state();
+        if state.lease_of(holder).is_some()
+            && let Some(file) = state.files.get_mut(&target).filter(|file| file.claimed.is_empty())
+        {
+            file.set_was_claimed(&self.journal, target, false);
+            file.lockers = Lockers::NONE;
+        }
     }
 
     /// Whether a file has had an exclusive lock since the last call.

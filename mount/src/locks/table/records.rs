@@ -1,14 +1,28 @@
 //! Saves the locks in the journal, and restores them. A holder id is not tied to a process, so the next
 //! worker keeps using it.
 
-use super::{Descent, FileLocks, Lease, LockTable, OwnerLocks};
+use super::{FileLocks, Lease, LockTable, Lockers, OwnerLocks};
 use crate::journal::{InheritedRecords, Journal, Record, RecordKind, words_of};
-use crate::kernel::CallingProcess;
 use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Time};
 use std::sync::Arc;
 
-pub(super) fn claim_record(journal: &Arc<Journal>, target: Lockable) -> Record {
-    journal.add(RecordKind::LockClaim, &[target.file.0, target.flock.into()], &[])
+/// The text of a claim's record while no program can have used the claim. Earlier workers write no text.
+const UNUSED: &[u8] = b"unused";
+
+pub(super) fn claim_record(journal: &Arc<Journal>, target: Lockable, was_claimed: bool) -> Record {
+    journal.add(
+        RecordKind::LockClaim,
+        &[target.file.0, target.flock.into()],
+        if was_claimed { &[] } else { UNUSED },
+    )
+}
+
+impl FileLocks {
+    pub(super) fn set_was_claimed(&mut self, journal: &Arc<Journal>, target: Lockable, was_claimed: bool) {
+        if std::mem::replace(&mut self.was_claimed, was_claimed) != was_claimed {
+            self._record = claim_record(journal, target, was_claimed);
+        }
+    }
 }
 
 impl OwnerLocks {
@@ -38,11 +52,21 @@ impl LockTable {
             state.lease = Some(Lease::inherit(record, holder, Time(until)));
             self.mark_used();
         }
-        for (record, [file, flock], _) in inherited.take(RecordKind::LockClaim) {
-            state.files.insert(
-                lockable(file, flock),
-                FileLocks { was_claimed: true, was_locked_for_writing: true, ..FileLocks::new(record) },
-            );
+        for (record, [file, flock], text) in inherited.take(RecordKind::LockClaim) {
+            let mut claim = FileLocks::new(record);
+            if text != UNUSED {
+                // The journal does not say who has used the claim, and the id of a holder may be another process's now.
+                claim = FileLocks {
+                    was_claimed: true,
+                    was_locked_for_writing: true,
+                    lockers: Lockers::Any,
+                    ..claim
+                };
+            }
+            // A crash can leave two records.
+            if state.files.get(&lockable(file, flock)).is_none_or(|other| !other.was_claimed) {
+                state.files.insert(lockable(file, flock), claim);
+            }
         }
 
         for (record, [file, flock, owner, pid], text) in inherited.take(RecordKind::Lock) {
@@ -57,7 +81,6 @@ impl LockTable {
             let claim = state.file(&self.journal, lockable(file, flock)).tenure.clone();
             held._process = state.processes.on_locked(held.pid, FileId(file), &claim);
             let locks = state.file(&self.journal, lockable(file, flock));
-            locks.lockers.add(Descent::of(CallingProcess(held.pid)));
             locks.owners.insert(owner, held);
         }
 

@@ -84,6 +84,31 @@ fn suspended_claims_grant_nothing_and_come_back_unless_they_were_taken() {
 }
 
 #[test]
+fn a_claim_that_was_returned_is_not_lost_but_one_of_an_earlier_worker_is_lost_for_all() {
+    const OTHER: Lockable = Lockable { file: FileId(8), flock: true };
+    let with_released_claim = || {
+        let locks = locks();
+        locks.set_claimed(ClientId(1), OTHER, [LockRange::ALL].into_iter().collect(), true);
+        locks.try_lock(&LockRequest { target: OTHER, ..request(1, 0, 9, true) }).unwrap();
+        locks.unlock(OTHER, 1, 0, u64::MAX).unwrap();
+        locks
+    };
+    let keeps_lock = |locks: LockTable| {
+        run_out(&locks);
+        locks.on_reclaimed(ClientId(1), ClientId(2), &[FILE].into(), Duration::MAX);
+        !is_lost(&locks, 10)
+    };
+
+    let returned = with_released_claim();
+    returned.shrink_claim(OTHER, true).unwrap();
+    returned.on_returned(ClientId(1), OTHER);
+    assert!(keeps_lock(resumed(&returned.journal).0));
+    assert!(keeps_lock(returned));
+    let crashed = with_released_claim();
+    assert!(!keeps_lock(resumed(&crashed.journal).0));
+}
+
+#[test]
 fn a_session_that_loses_a_lock_loses_its_other_claims_too() {
     let locks = locks();
     let [held, unlocked, shared, unrelated] =

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 import kill_calls as calls
-from kill_calls import MAPPED, SECTOR, Case, Step
+from kill_calls import MAPPED, PAGE, SECTOR, Case, Step
 from programs import Program, Violation
 from rounds import Round
 
@@ -53,6 +53,10 @@ def runs(text: str | None) -> str:
     if text is None or len(text) < 30:
         return str(text)
     return " ".join(f"{len(list(same))}{mark}" for mark, same in itertools.groupby(text))
+
+
+def to_whole_pages(sectors: str) -> str:
+    return sectors + "." * (-len(sectors) % (PAGE // SECTOR))
 
 
 def is_punched_in_part(found: str, whole: str, punched: str) -> bool:
@@ -183,6 +187,9 @@ class Kills:
         for what, found in seen.items():
             allowed = [expected.get(what) for expected in played.expected]
             if found in allowed:
+                continue
+            # A mapping ends with the page of the length that the kernel knows, which learns another only by a call.
+            if what == "mapping" and found == to_whole_pages(allowed[0] or ""):
                 continue
             if played.last == "punch" and is_punched_in_part(found, allowed[0] or "", allowed[-1] or ""):
                 continue
