@@ -2,7 +2,7 @@
 
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -34,11 +34,31 @@ impl Certificate {
         self.in_use.lock().expect("never poisoned").1.clone()
     }
 
+    /// Why clients refuse the certificate in use at this time, whichever authorities they trust.
+    fn why_invalid(&self, now: UnixTime) -> Option<&'static str> {
+        let own =
+            CertificateDer::from_pem_slice(&self.in_use.lock().expect("never poisoned").0.chain).ok()?;
+        let own = webpki::EndEntityCert::try_from(&own).ok()?;
+        // The period is checked before the issuer.
+        match own.verify_for_usage(&[], &[], &[], now, webpki::KeyUsage::server_auth(), None, None).err()? {
+            webpki::Error::CertExpired { .. } => Some("the certificate has expired"),
+            webpki::Error::CertNotValidYet { .. } => Some("the certificate is not valid yet"),
+            _ => None,
+        }
+    }
+
     /// Reloads the files periodically. While certificate and key do not match, the previous pair stays in
     /// use.
     pub async fn refresh_forever(&self) {
         let mut last_error = None;
+        let mut was_invalid = None;
         loop {
+            let invalid = self.why_invalid(UnixTime::now());
+            if let Some(why) = invalid.filter(|_| invalid != was_invalid) {
+                let file = self.chain_file.display();
+                tracing::error!(%file, "{why}, so clients refuse it: replace the file, or check this machine's clock");
+            }
+            was_invalid = invalid;
             tokio::time::sleep(RELOAD_INTERVAL).await;
             let error = self.reload().await.err();
             if let Some(error) = error.as_ref().filter(|_| error != last_error) {
@@ -61,7 +81,10 @@ impl Certificate {
 }
 
 async fn read(file: &Path) -> Result<Vec<u8>, String> {
-    tokio::fs::read(file).await.map_err(|error| format!("cannot read {}: {error}", file.display()))
+    let bytes =
+        tokio::fs::read(file).await.map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    // Some editors begin a file with a byte order mark.
+    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
 }
 
 fn acceptor(
@@ -80,7 +103,8 @@ fn acceptor(
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
         .map_err(|error| {
-            format!("cannot use the certificate {chain_file} with the key {key_file}: {error}")
+            format!("cannot use the certificate {chain_file} with the key {key_file}: {error}. It must be of X.509 version 3, \
+                with a key of RSA, ECDSA P-256 or P-384, or Ed25519")
         })?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config).into())
@@ -100,6 +124,22 @@ mod tests {
             chain: pem("CERTIFICATE", made.cert.der()),
             key: pem("PRIVATE KEY", &made.signing_key.serialize_der()),
         }
+    }
+
+    #[tokio::test]
+    async fn a_certificate_outside_its_period_is_noticed_also_behind_a_byte_order_mark() {
+        let dir = tempfile::tempdir().unwrap();
+        let [chain_file, key_file] = ["cert", "key"].map(|name| dir.path().join(name));
+        let PemFiles { chain, key } = new_pems();
+        std::fs::write(&chain_file, ["\u{feff}".as_bytes(), &chain].concat()).unwrap();
+        std::fs::write(&key_file, key).unwrap();
+        let certificate = Certificate::read(chain_file, key_file).await.unwrap();
+        let in_year =
+            |year: u64| UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 365 * 86_400));
+        assert_eq!(
+            [1971, 2030, 5000].map(|year| certificate.why_invalid(in_year(year))),
+            [Some("the certificate is not valid yet"), None, Some("the certificate has expired")]
+        );
     }
 
     #[tokio::test]
