@@ -40,7 +40,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// A heartbeat without a response within this time is replaced by the next one.
 pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1000);
@@ -89,6 +89,8 @@ pub struct Server {
     pub has_access_lists: AtomicBool,
     /// 128 random bits that identify the server.
     pub uuid: u128,
+    /// Whether the masters have given a lease to one of the stores, and so accept this process as that server.
+    pub is_confirmed: watch::Sender<bool>,
     /// The connection for leases, so that heartbeats do not wait behind other requests.
     pub lease_conn: Arc<Masters>,
     /// The connection for all other requests.
@@ -118,6 +120,7 @@ impl Server {
             devices: StoreDevices::default(),
             fd_limits: FdLimits::for_stores(dirs.len()),
             uuid: uuid.unwrap_or_else(rand::random),
+            is_confirmed: watch::Sender::new(false),
             lease_conn: masters(),
             masters: masters(),
             access_changed: Notify::new(),

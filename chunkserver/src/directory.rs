@@ -17,6 +17,7 @@ use chunkserver_core::server::DirOwner;
 use chunkserver_core::store::checkpoint::first_checkpoint;
 use chunkserver_core::store::recover::{ReadFn, recover};
 use chunkserver_core::store::{Recovered, StoreConfig};
+use common::ClusterId;
 use common::limits::{BLOCK_BYTES, LOG_SEGMENTS};
 use credential::CredentialCopy;
 use rustix::fs::{CWD, FlockOperation, RenameFlags};
@@ -94,6 +95,12 @@ pub struct Meta {
     pub stores: Vec<u32>,
 }
 
+impl Meta {
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        u64::from_str_radix(&self.cluster, 16).ok().map(ClusterId)
+    }
+}
+
 fn is_first(generation: &u16) -> bool {
     *generation == 0
 }
@@ -129,14 +136,8 @@ fn lock_with_retry(file: &File) -> bool {
 }
 
 /// Opens a data directory of this server, and creates a store in it if it is empty. The directory stays
-/// locked as long as the result exists. It gets a copy of the server's credential, unless it has another
-/// server's.
-pub fn open(
-    path: &Path,
-    config: &Config,
-    server: u128,
-    credential: Option<&CredentialCopy>,
-) -> anyhow::Result<DataDir> {
+/// locked as long as the result exists.
+pub fn open(path: &Path, config: &Config, cluster: ClusterId) -> anyhow::Result<DataDir> {
     match std::fs::metadata(path) {
         Ok(found) => ensure!(found.is_dir(), "it is no directory"),
         Err(e) if e.kind() == ErrorKind::NotFound => {
@@ -148,6 +149,7 @@ pub fn open(
         // Refuse a foreign directory before the lock file is created in it.
         ensure_no_foreign_files(path)?;
     }
+    ensure_of_cluster(path, cluster)?;
     let lock_path = path.join("LOCK");
     let lock = private_file_options().read(true).write(true).create(true).truncate(false).open(&lock_path)?;
     if !lock_with_retry(&lock) {
@@ -189,15 +191,6 @@ pub fn open(
     let accepts_loss = accepts_loss(path);
     meta.incarnation += if accepts_loss { ACCEPT_LOSS_INCARNATIONS } else { 1 };
     write_meta(path, &meta)?;
-    if let Err(error) = write_server_uuid(path, server) {
-        // Not fatal: the server's other directories contain the uuid as well.
-        tracing::warn!(%error, path = %path.display(), "cannot write the identity of the disk");
-    }
-    if let Some(credential) = credential
-        && let Err(error) = credential::save(path, credential)
-    {
-        tracing::warn!(%error, path = %path.display(), "cannot write a copy of the server's credential");
-    }
     let DiskSpace { total, free } = disk_space(path)?;
     let files = KnownFiles::new(path.into());
     let used = files.find_all().context("list the files of the store")?;
@@ -233,6 +226,29 @@ pub fn open(
         lock: Arc::new(lock),
         dev_ino,
     })
+}
+
+/// Refuses a directory of another cluster. Cluster 0 stands for one that is not known yet.
+pub(crate) fn ensure_of_cluster(path: &Path, cluster: ClusterId) -> anyhow::Result<()> {
+    let of_credential = || Some(credential::read(path).ok()??.latest.credential.cluster());
+    match read_meta(path).ok().and_then(|meta| meta.cluster_id()).or_else(of_credential) {
+        Some(other) if cluster != ClusterId(0) && other != cluster => bail!(
+            "it belongs to the cluster {other}, and this server to {cluster}, so it is left as it is. Put the disk back \
+             into its machine, or empty the directory to use it here"
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// Records that a directory belongs to this server, after the masters have accepted its store. A failure is not fatal,
+/// since the server's other directories have the same records, and the next start tries again.
+pub(crate) fn record_owner(path: &Path, server: u128, credential: Option<&CredentialCopy>) {
+    if let Err(error) = write_server_uuid(path, server) {
+        tracing::warn!(%error, path = %path.display(), "cannot write the identity of the disk");
+    }
+    if let Some(Err(error)) = credential.map(|credential| credential::replace(path, credential)) {
+        tracing::warn!(%error, path = %path.display(), "cannot write a copy of the server's credential");
+    }
 }
 
 /// Whether an administrator has accepted that the store in this directory lacks writes.
@@ -427,7 +443,7 @@ mod tests {
         std::fs::create_dir_all(&path).unwrap();
         let text = format!("masters = []\nrack = \"r1\"\ndata = [{path:?}]\nlog_segment_bytes = {}", 4 << 20);
         let config: Config = toml::from_str(&text).unwrap();
-        let opened = || open(&path, &config, 7, None).map(|dir| dir.meta);
+        let opened = || open(&path, &config, ClusterId(0)).map(|dir| dir.meta);
         let made = opened().unwrap();
         let with_format = |format| write_meta(&path, &Meta { format, ..made.clone() }).unwrap();
         with_format(1);
@@ -450,7 +466,7 @@ mod tests {
     }
 
     fn opened(path: &Path, config: &Config) -> anyhow::Result<DataDir> {
-        open(path, config, 7, None)
+        open(path, config, ClusterId(0))
     }
 
     #[test]
@@ -480,7 +496,7 @@ mod tests {
     /// A disk that comes from another server brings that server's credential along.
     #[test]
     fn a_directory_gets_a_copy_of_the_credential_unless_it_has_that_of_another_server() {
-        use common::{ClusterId, Principal, ServerId};
+        use common::{Principal, ServerId};
         let authority = common_net::Authority::new();
         let text = |id| {
             let file = authority.credential(ClusterId(0xaa), &[], Principal::Server(ServerId(id))).0;
@@ -490,13 +506,16 @@ mod tests {
         std::fs::write(old.path().join(credential::FILE), text(1)).unwrap();
         let copy = credential::read(old.path()).unwrap().unwrap();
         let (new, _) = small();
-        let opened = || drop(open(new.path(), &config, 7, Some(&copy)).unwrap());
-        opened();
+        drop(opened(new.path(), &config).unwrap());
+        assert!(!new.path().join(SERVER_UUID_FILE).exists(), "the masters have not accepted it yet");
+        record_owner(new.path(), 7, Some(&copy));
         assert_eq!(std::fs::read_to_string(new.path().join(credential::FILE)).unwrap(), copy.latest.text);
         let other = text(2);
         std::fs::write(new.path().join(credential::FILE), &other).unwrap();
-        opened();
+        credential::save(new.path(), &copy).unwrap();
         assert_eq!(std::fs::read_to_string(new.path().join(credential::FILE)).unwrap(), other);
+        let why = open(new.path(), &config, ClusterId(0xbb)).err().unwrap().to_string();
+        assert!(why.contains("belongs to the cluster 00000000000000aa"), "{why}");
 
         let damaged = other.replace("key = \"", "key = \"x");
         std::fs::write(new.path().join(credential::FILE), &damaged).unwrap();

@@ -697,7 +697,9 @@ mod tests {
             "masters = []\nrack = 'r1'\ndata = []\nlog_segment_bytes = '8MiB'\nsegment_bytes = '16MiB'";
         let config: Config = toml::from_str(text).unwrap();
 
-        let opened = assert_returns_memory(|| crate::directory::open(dir.path(), &config, 7, None).unwrap());
+        let opened = assert_returns_memory(|| {
+            crate::directory::open(dir.path(), &config, common::ClusterId(0)).unwrap()
+        });
         let limits = FdLimits::for_stores(1);
         let shard =
             start(0, opened, &config, limits, Credentials::default(), StoreDevices::default()).unwrap();

@@ -71,6 +71,7 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
         }
         Admin::Background(wish) => caps::of_background(client, wish, json).await,
         Admin::AcceptSize { undo } => health::accept_size(&client, undo, json).await,
+        Admin::WhatIf { names } => health::what_if::run(&client, &names, json).await,
         Admin::Servers => stores::run(&client, json).await,
         Admin::Top { once, clients } => top::run(&client, top::Options { once, clients, json }).await,
         Admin::Events { since, follow } => events::run(&client, since, follow, json).await,

@@ -44,8 +44,9 @@ pub use common::wire::client_master::{
 };
 pub use common::wire::erasure::{CodedTotals, ErasurePolicy, ErasureReport, WaitingChunks};
 pub use common::wire::figures::StoreScrub;
+pub use common::wire::health::outlook::{Absence, Impact, PartKind, RepairOutlook};
 pub use common::wire::health::stops::{StopAction, StopCost, StopVerdict};
-pub use common::wire::health::{HealthReport, Problem, Severity};
+pub use common::wire::health::{HealthReport, Incident, IncidentReport, Problem, Severity};
 pub use common::wire::space::{Accounts, AccountsPage, ColdPolicy, PolicySetting, QuotaAccounts, TierReport};
 pub use common::{Code, ErasureCode};
 pub use common_net::Credentials;

@@ -73,6 +73,8 @@ problem_codes! {
     DiskErrors = "DISK_ERRORS", NoPaths, PerItem(" has had repeated errors of its disk");
     DiskFailed = "DISK_FAILED", NoPaths, PerItem(" is out of service because of its disk");
     DiskSlow = "DISK_SLOW", NoPaths, PerItem(" is slow or unreachable again and again");
+    // Only an event. Reports have an incident for it, with the problems of the host's servers.
+    HostDown = "HOST_DOWN", NoPaths, PerItem("");
     MastersDiffer = "MASTERS_DIFFER", NoPaths, PerItem(" has another state than the leader");
     MastersFew = "MASTERS_FEW", NoPaths, Whole("the failure of one master or host would stop the cluster");
     MastersOutdated = "MASTERS_OUTDATED", NoPaths, Whole("stores refuse the masters, which lack acknowledged changes");
@@ -97,6 +99,7 @@ problem_codes! {
     ScrubLate = "SCRUB_LATE", NoPaths, PerItem(" has not checked all its data in time");
     ServersFew = "SERVERS_FEW", NoPaths, Whole("too few servers are up for new chunks");
     ServersFlapping = "SERVERS_FLAPPING", NoPaths, PerItem(" is down again and again");
+    ServersMerged = "SERVERS_MERGED", NoPaths, Whole("several hosts count as one chunkserver");
     SnapshotsMany = "SNAPSHOTS_MANY", NoPaths, Whole("few more snapshots can be taken");
     SpaceFull = "SPACE_FULL", NoPaths, Whole("no new chunk can be stored");
     SpaceLow = "SPACE_LOW", NoPaths, Whole("little space is left");
@@ -108,6 +111,28 @@ problem_codes! {
 }
 
 impl ProblemCode {
+    /// Whether the loss of any store can cause the problem, and the store's return or replacement ends it.
+    pub fn follows_loss_of_store(self) -> bool {
+        use ProblemCode::*;
+        matches!(self, ReplicasMissing | RepairStalled | SpaceLow | RackFull)
+    }
+
+    /// Whether the problem says that a server or a disk has failed in the way of `cause`.
+    pub fn is_symptom_of(self, cause: ProblemCode) -> bool {
+        use ProblemCode::*;
+        match cause {
+            HostDown => matches!(self, StoreDown | MasterDown),
+            DiskFailed => matches!(self, DiskFailed | DiskErrors | Corruption | StoreDown),
+            _ => self == cause,
+        }
+    }
+
+    /// Whether every cluster has the problem while it is being installed.
+    pub fn is_of_installation(self) -> bool {
+        use ProblemCode::*;
+        matches!(self, MastersFew | ReplicasFew | ServersFew | RacksFew)
+    }
+
     /// Whether the problem is that of a tenant's quota, and so no failure of the cluster.
     pub fn is_about_quota(self) -> bool {
         matches!(self, ProblemCode::QuotaFull | ProblemCode::QuotaLow)

@@ -235,4 +235,8 @@ features! {
     FaithfulRestores = 16,
     /// The masters accept `Mutation::Backups`.
     BackupRecords = 16,
+    /// A store that is new or has moved gets no lease while its chunkserver is in service only at other IP addresses.
+    OneHostPerServer = 16,
+    /// New chunks avoid servers in maintenance.
+    PromisedStopsAvoided = 16,
 }

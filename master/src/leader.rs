@@ -7,6 +7,7 @@ pub(crate) mod batcher;
 pub(crate) mod cache_waits;
 pub(crate) mod delegation_waits;
 pub(crate) mod group_watch;
+mod installation;
 pub(crate) mod lock_waits;
 pub(crate) mod observations;
 pub(crate) mod wall_clock;
@@ -226,6 +227,12 @@ impl Leader {
     /// The group of masters, if this one is the leader.
     pub fn members(&self) -> Option<Members> {
         self.members_within(self.liveness_timeout)
+    }
+
+    /// Whether the stop of a master has been promised.
+    pub fn is_in_maintenance(&self, master: u64) -> bool {
+        let now_ns = self.log_time_ns();
+        self.state().storage().stores().maintained_masters(now_ns).any(|(id, _)| id == master)
     }
 
     /// Like `members`, but a master counts as live only if it has acknowledged something within this time.

@@ -181,7 +181,9 @@ impl Master {
         let (state, live) = self.live_stores().await?;
         let scrubs = self.load_histories.scrubs(Instant::now(), |id| live.contains(&id));
         let scrubs = scrubs.iter().map(|scrub| (scrub.store, (scrub.scrubbed_ms, scrub.period_ms))).collect();
-        let mut view = self.leader.observations.view(&self.leader, &state, &live, scrubs);
+        let masters = self.leader.members().map(|members| members.all).unwrap_or_default();
+        let mut view = self.leader.observations.view(&self.leader, &state, &live, masters);
+        view.scrubs = scrubs;
         for (id, master) in view.masters.iter_mut().filter(|(_, master)| master.silent_ms.is_some()) {
             master.refusal = self.peers.dial_error_of(*id);
         }

@@ -3,6 +3,7 @@
 
 pub mod backlog;
 pub mod health;
+pub mod identity;
 pub mod lanes;
 pub mod master_state;
 pub mod position;

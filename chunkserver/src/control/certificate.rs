@@ -163,12 +163,14 @@ pub async fn in_data_directories<T: Send + 'static>(
     work: impl Fn(&Path) -> anyhow::Result<T> + Clone + Send + 'static,
 ) -> anyhow::Result<T> {
     let mut all = JoinSet::new();
+    let cluster = server.masters.cluster();
     for dir in &server.dirs {
         let dir = dir.clone();
         let work = work.clone();
         let job = move |path: &Path| -> anyhow::Result<T> {
             // Without this file, the disk may not be mounted.
             ensure!(path.join("meta.toml").exists(), "{} has no store", path.display());
+            crate::directory::ensure_of_cluster(path, cluster).with_context(|| path.display().to_string())?;
             work(path).with_context(|| path.display().to_string())
         };
         all.spawn(async move { dir.run(job).await });

@@ -4,7 +4,7 @@
 use crate::control::{REQUEST_TIMEOUT, Server};
 use crate::directory::credential;
 use crate::shard::ShardHandle;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use common::Principal;
 use common::wire::access::AccessRequest;
 use common::wire::client_master::{MasterReply, MasterRequest};
@@ -25,6 +25,15 @@ pub async fn take_over(server: &Server, shard: &ShardHandle) -> anyhow::Result<b
     if from == Principal::Server(to) {
         return Ok(false);
     }
+    // A host that only takes itself for this server must not collect the disks of others for it.
+    let mut is_confirmed = server.is_confirmed.subscribe();
+    let confirmed =
+        tokio::time::timeout(REQUEST_TIMEOUT, is_confirmed.wait_for(|is_confirmed| *is_confirmed));
+    ensure!(
+        confirmed.await.is_ok(),
+        "it belongs to {from}, and passes to {to} only when {to} is in service here"
+    );
+
     let former = former.latest.credential;
     let masters = credential::masters(former.cluster(), Some(former).into(), server.masters.addresses());
     let store = u128::from_str_radix(&shard.meta.uuid, 16)?;
@@ -38,8 +47,6 @@ pub async fn take_over(server: &Server, shard: &ShardHandle) -> anyhow::Result<b
         }
         other => bail!("unexpected answer of the masters: {other:?}"),
     }
-    // If this fails, the next start repeats it.
-    dir.run(move |path| credential::replace(path, &own)).await?;
     tracing::info!(path = %dir, %from, "this disk was in another machine: its store belongs to this chunkserver now");
     Ok(true)
 }

@@ -10,6 +10,7 @@ use crate::control::{
     moved_disk,
 };
 use crate::directory::credential::OwnCredential;
+use crate::directory::record_owner;
 use crate::now;
 use crate::shard::{FromShard, LeaseEvent, ShardHandle, ToShard, direct_read};
 use anyhow::Context;
@@ -244,6 +245,12 @@ async fn keep_session(
             let _ = ask(masters, &StoreRequest::OutOfService { store, session }, HEARTBEAT_TIMEOUT).await;
             tokio::time::sleep(REFUSED_PAUSE).await;
             continue;
+        }
+        server.is_confirmed.send_replace(true);
+        if local.is_empty() {
+            let uuid = server.uuid;
+            let credential = server.credential.copy();
+            server.dir_of(shard).run(move |path| record_owner(path, uuid, credential.as_ref())).await;
         }
         if shard.meta.store != store.0 || shard.meta.cluster.is_empty() || shard.meta.generation != generation
         {

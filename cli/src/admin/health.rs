@@ -1,9 +1,11 @@
 //! `cairn admin health`: one line for each problem of the cluster, with what to do about it.
 
+pub(crate) mod what_if;
+
 use crate::admin::strips;
 use crate::support::failures::AlreadyPrinted;
-use crate::support::output::{format_age, format_bytes, print_as, print_json, printable};
-use client::{Client, Config, HealthReport, Problem};
+use crate::support::output::{format_age, format_bytes, print_json, printable};
+use client::{Client, Config, HealthReport, IncidentReport, Problem, Severity};
 use common::limits::REPLICATION_DEFAULT;
 use common::problem::ProblemCode;
 use serde_json::{Value, json};
@@ -16,7 +18,12 @@ const NEW_PROBLEM_MS: u64 = 60_000;
 const SIZE_WARNINGS: [ProblemCode; 2] = [ProblemCode::MastersFew, ProblemCode::ReplicasFew];
 
 fn format_problem(problem: &Problem) -> String {
-    let Problem { code, severity, items, count, ms, remedy } = problem;
+    format!("{}. {}", format_effect(problem), printable(problem.remedy.as_bytes()))
+}
+
+/// A problem without its remedy.
+fn format_effect(problem: &Problem) -> String {
+    let Problem { code, severity, items, count, ms, .. } = problem;
     let named: Vec<String> = items.iter().map(|item| printable(item.as_bytes())).collect();
     let items = match (count.saturating_sub(named.len() as u64), named.is_empty()) {
         (_, true) => format!("{count} affected"),
@@ -26,8 +33,23 @@ fn format_problem(problem: &Problem) -> String {
     let new = if *ms < NEW_PROBLEM_MS { " (new)" } else { "" };
     let severity = severity.text();
     let age = format_age(*ms);
-    let remedy = printable(remedy.as_bytes());
-    format!("{severity} {code} for {age}{new}: {items}. {remedy}")
+    format!("{severity} {code} for {age}{new}: {items}")
+}
+
+/// The lines for those problems of a report that are `shown`. An incident has its effects below it.
+fn lines_of(report: &IncidentReport, shown: &[Problem]) -> Vec<String> {
+    let is_shown = |problem: &&Problem| shown.contains(problem);
+    let others = |severity| report.other_problems(severity).filter(is_shown).map(format_problem).collect();
+    let mut blocks = vec![others(Severity::Critical)];
+    for incident in &report.incidents {
+        let effects = Vec::from_iter(report.effects_of(incident).filter(is_shown).map(format_effect));
+        if !effects.is_empty() {
+            let [title, remedy] = [&incident.title, &incident.remedy].map(|text| printable(text.as_bytes()));
+            blocks.push([vec![format!("{title}:")], effects, vec![format!("What to do: {remedy}")]].concat());
+        }
+    }
+    blocks.push(others(Severity::Warning));
+    blocks.concat()
 }
 
 /// Whether a problem makes the command fail. A burst of load does not, since everything works meanwhile, and
@@ -92,9 +114,14 @@ fn select_problems(problems: &mut Vec<Problem>, lasting: u64, ignored: &[Problem
 pub async fn run(config: Config, lasting: u64, ignored: &[ProblemCode], json: bool) -> anyhow::Result<()> {
     // `Client::new` does not wait for a leader, so the command also works without one.
     let client = Client::new(config)?;
-    let mut report = client.health_report().await?;
+    let whole = client.admin().incidents().await?;
+    let mut report = whole.health.clone();
     let left_out = select_problems(&mut report.problems, lasting, ignored);
-    report.problems.iter().for_each(|problem| print_as(json, &as_json(problem), format_problem(problem)));
+    if json {
+        report.problems.iter().for_each(|problem| print_json(&as_json(problem)));
+    } else {
+        lines_of(&whole, &report.problems).iter().for_each(|line| println!("{line}"));
+    }
     if report.problems.iter().any(is_failure) {
         return Err(AlreadyPrinted.into());
     }
@@ -102,7 +129,7 @@ pub async fn run(config: Config, lasting: u64, ignored: &[ProblemCode], json: bo
         return Ok(());
     }
     println!("{}", left_out.unwrap_or_else(|| healthy_summary(&report)));
-    if let Some(line) = replication_hint(&client).await {
+    for line in [replication_hint(&client).await, what_if::advice(&client).await].into_iter().flatten() {
         println!("{line}");
     }
     if let Ok(report) = client.erasure(b"/").await {
@@ -134,7 +161,6 @@ pub async fn accept_size(client: &Client, undo: bool, json: bool) -> anyhow::Res
 #[cfg(test)]
 mod tests {
     use super::*;
-    use client::Severity;
 
     #[test]
     fn a_problem_takes_one_line() {

@@ -19,7 +19,9 @@ pub async fn change_membership(client: &Client, command: MasterCommand, json: bo
         }
         MasterCommand::Remove { id, force } => {
             let id = super::names::master(client, &id).await?;
-            (MasterChange::Remove { id }, force, format!("master {id} was removed; it can be stopped"))
+            let hosts = super::names::Hosts::of_all(client).await?;
+            let host = hosts.on_host(crate::args::Part::Member(common::Principal::Master(id)));
+            (MasterChange::Remove { id }, force, format!("master {id} was removed; it can be stopped{host}"))
         }
         MasterCommand::Move { id, addr, force } => {
             let id = super::names::master(client, &id).await?;

@@ -91,6 +91,11 @@ impl Hosts {
         Some(printable(name.as_bytes()))
     }
 
+    /// The words that follow a part in a verdict: ` on node2`. Empty if the part is unknown.
+    pub fn on_host(&self, part: Part) -> String {
+        self.host_of(part).map(|host| format!(" on {host}")).unwrap_or_default()
+    }
+
     /// The host that a name means, if the cluster has it.
     ///
     /// # Errors

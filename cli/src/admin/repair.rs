@@ -3,10 +3,13 @@
 pub(crate) mod drains;
 
 use crate::admin::chunks::explain::describe_owner;
+use crate::admin::health::what_if::present_state;
+use crate::admin::names::Hosts;
 use crate::admin::replicas;
 use crate::admin::strips::{self, CodedRepairs};
+use crate::args::Part;
 use crate::support::output::{eprint_line, format_bytes, print_json, printable};
-use client::{Client, Health, Remaining, RepairItem};
+use client::{Client, Health, Remaining, RepairItem, RepairOutlook};
 use common::limits::{DEAD_MS, REPAIR_ATTEMPT_MS};
 use common::{Code, Feature, ServerId, StoreId};
 use drains::{Drains, with_drain_advice};
@@ -33,9 +36,13 @@ impl WaitProgress {
         WaitProgress { next_report_at: Instant::now() + PROGRESS_DELAY, last_message: String::new() }
     }
 
+    fn is_due(&self) -> bool {
+        Instant::now() >= self.next_report_at
+    }
+
     /// Prints a progress message if one is due and has changed, then sleeps until the next poll.
     async fn report_and_sleep(&mut self, what: impl FnOnce() -> String) {
-        if Instant::now() >= self.next_report_at {
+        if self.is_due() {
             self.next_report_at = Instant::now() + PROGRESS_INTERVAL;
             let what = what();
             if what != self.last_message {
@@ -140,6 +147,14 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
             show_repairs(health.as_ref(), &items, count, &coded, all, json);
             if !json {
                 show_unreadable_files(client, &items, all).await?;
+                if let Some(now) =
+                    present_state(client).await.filter(|now| lacking == 0 && !now.doubts.is_empty())
+                {
+                    println!(
+                        "but {}: ask `cairn admin maintenance` before you stop a server",
+                        now.doubts.join(", ")
+                    );
+                }
             }
             if let Some(why) = in_vain {
                 anyhow::bail!("waiting does not help: {why}");
@@ -153,12 +168,31 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
         }
         let up: BTreeSet<ServerId> =
             client.stores().await?.iter().filter(|s| s.up).map(|s| s.server).collect();
+        let now = if waiting.is_due() { present_state(client).await } else { None };
+        if let Some(trash) =
+            now.as_ref().map(|now| now.thinned_trash).filter(|trash| lacking > 0 && *trash >= lacking)
+            && items.iter().all(|item| item.target.is_none())
+            && crowded == 0
+        {
+            if json {
+                show_repairs(health.as_ref(), &items, count, &coded, all, json);
+            } else {
+                let chunks = replicas::format_chunks(trash);
+                println!(
+                    "only {chunks} of deleted files lack a replica, since disks are full; all others have their live replicas"
+                );
+            }
+            return Ok(());
+        }
         let what = || match &health {
             Some(health) if lacking > 0 => {
                 let mut lines = replicas::health_lines(health);
                 let want = health.replicas.iter().filter(|c| c.live < c.want).map(|c| c.want).max();
                 if want.is_some_and(|want| usize::from(want) > up.len()) {
                     lines.push(format!("only {} servers are up: start the others, or add one", up.len()));
+                }
+                if let Some(now) = now.filter(|now| matches!(now.repair, RepairOutlook::NoSpace { .. })) {
+                    lines.push(format!("{}: add or replace a disk", now.repair_text()));
                 }
                 if !coded.is_empty() {
                     lines.push(strips::REPLICA_COUNT_NOTE.into());
@@ -188,8 +222,9 @@ pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool)
             "down": down.iter().map(|s| s.0).collect::<Vec<_>>()}));
         return Ok(());
     }
+    let host = Hosts::of_stores(client).await?.on_host(Part::Store(store));
     println!(
-        "{store} has replicas of {}. Without it, and without the stores that were declared lost before:",
+        "{store}{host} has replicas of {}. Without it, and without the stores that were declared lost before:",
         replicas::format_chunks(loss.chunks)
     );
     println!("  {} have at least two live replicas", loss.chunks - loss.single - loss.lost - unreadable);

@@ -14,7 +14,9 @@ use clap::Subcommand;
 use common::problem::ProblemCode;
 use erasure::{ErasureArg, erasure, time_ms};
 use monitoring::{ignored_problem, since_ns};
-use names::{MASTER_HINT, count, drained_name, forgotten_name, master_name, stopped_name, store_name};
+use names::{
+    MASTER_HINT, absent_name, count, drained_name, forgotten_name, master_name, stopped_name, store_name,
+};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -62,6 +64,23 @@ pub enum Admin {
         /// Leave out the problems with these codes, separated by commas; they do not change the exit status
         #[arg(long, value_name = "CODES", value_delimiter = ',', value_parser = ignored_problem)]
         ignore: Vec<ProblemCode>,
+    },
+    /// Show what the loss of each disk, host and rack would mean, and whether it could be repaired
+    ///
+    /// Servers that are down, in maintenance, suspected or unreachable count as absent, too. The sizes are
+    /// estimates. The command changes nothing, and its exit status does not depend on the answer.
+    ///
+    /// JSON, one object per part, the worst of each kind first: `kind` (`disk`, `host`, `rack`, `chosen`), `name`,
+    /// `safe` (all reads and writes go on), `majority`, `chunks` (on the part), `lost`, `unreadable`, `unwritable`,
+    /// `replicas_left`, `new_chunks` (can be stored), `repair` (`possible`, `tight`, `no-space`, `no-server`),
+    /// `headroom_bytes` (of further files until a repair no longer fits), `missing_bytes`, `doubts` (texts).
+    #[command(
+        after_help = "Examples:\n  cairn admin what-if\n  cairn admin what-if node1 s4    # both at once"
+    )]
+    WhatIf {
+        /// Stores, servers or hosts that fail together [default: each disk, host and rack alone]
+        #[arg(value_name = "NAME", value_parser = absent_name)]
+        names: Vec<TypedName>,
     },
     /// Declare that the cluster is small on purpose, so that `health` warns only if it gets smaller
     ///

@@ -23,7 +23,7 @@ const COMMANDS: &CommandGroups = &[
 ];
 
 const ADMIN_COMMANDS: &CommandGroups = &[
-    ("Watch the cluster", &["health", "status", "events", "servers", "top", "repair", "locks"]),
+    ("Watch the cluster", &["health", "status", "what-if", "events", "servers", "top", "repair", "locks"]),
     ("Directories and metadata", &["policy", "quota", "empty-trash", "backup"]),
     (
         "Servers",

@@ -117,6 +117,11 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
     if is_up {
         let seconds = began.elapsed().as_secs_f64();
         print_line(format_args!("cluster is up after {seconds:.1} s in {}", cluster.dir().display()));
+        if is_new && is_for_several_hosts(args) {
+            print_line(format_args!(
+                "  it is new and empty; if you expected your cluster here, type `cairn down`, and mount its disk"
+            ));
+        }
     }
     warn_of_few_replicas(few, is_new && is_for_several_hosts(args));
     match &client {

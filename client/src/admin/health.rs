@@ -1,9 +1,11 @@
 //! The health of a cluster, also while its masters have no leader.
 
-use crate::support::error::needs_upgrade;
-use crate::{Client, Error, Result};
+use crate::masters::unpack;
+use crate::support::error::{if_supported, needs_upgrade};
+use crate::{Admin, Client, Error, Result};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation, Status};
-use common::wire::health::HealthReport;
+use common::wire::health::outlook::{Absence, Impact};
+use common::wire::health::{HealthReport, IncidentReport};
 use common::{Code, Feature, no_leader};
 use common_net::resolver::why_unresolved;
 use std::collections::BTreeMap;
@@ -33,33 +35,37 @@ impl Client {
     /// # Errors
     /// The masters refuse this client, or are of an earlier version.
     pub async fn health_report(&self) -> Result<HealthReport> {
+        let why = "the masters are of an earlier version, which does not report problems; update them";
+        let report = self.report_by(MasterRequest::HealthReport).await?;
+        Ok(report.ok_or_else(|| needs_upgrade(why))?.health)
+    }
+
+    /// The answer to a request for problems, or `None` if the masters do not know it.
+    async fn report_by(&self, request: MasterRequest) -> Result<Option<IncidentReport>> {
+        let alone = |health| Some(IncidentReport { health, incidents: vec![] });
         let began = Instant::now();
         let deadline = began + LEADER_TIMEOUT.min(self.inner.config.deadline);
         let masters = &self.inner.masters;
-        let mut asked =
-            pin!(masters.in_foreground(masters.ask_until(&MasterRequest::HealthReport, deadline)));
+        let mut asked = pin!(masters.in_foreground(masters.ask_until(&request, deadline)));
         let answer = match self.within(QUORUM_CHECK_AFTER, &mut asked).await {
             Some(answer) => answer,
             None => {
                 // Without a quorum no leader can be elected, so there is no point in waiting.
                 let answers = self.statuses().await;
                 if !no_leader::has_majority(&answers) {
-                    return Ok(self.report_without_leader(answers, began).await);
+                    return Ok(alone(self.report_without_leader(answers, began).await));
                 }
                 asked.await
             }
         };
 
         match answer {
-            Ok(MasterReply::HealthReport(report)) => Ok(report),
+            Ok(MasterReply::HealthReport(report)) => Ok(alone(report)),
+            Ok(MasterReply::Incidents(report)) => Ok(Some(report)),
             Ok(_) => Err(Error::Unexpected("health report")),
-            Err(Error::Refused(refusal)) if refusal.code == Code::BadBody => {
-                let why =
-                    "the masters are of an earlier version, which does not report problems; update them";
-                Err(needs_upgrade(why))
-            }
+            Err(Error::Refused(refusal)) if refusal.code == Code::BadBody => Ok(None),
             Err(Error::Refused(refusal)) if !refusal.code.is_of_no_leader() => Err(refusal.into()),
-            Err(_) => Ok(self.report_without_leader(self.statuses().await, began).await),
+            Err(_) => Ok(alone(self.report_without_leader(self.statuses().await, began).await)),
         }
     }
 
@@ -72,5 +78,45 @@ impl Client {
             problem.remedy = format!("This machine cannot find {addr}: {why}. {}", problem.remedy);
         }
         HealthReport { problems: vec![problem], ..HealthReport::default() }
+    }
+}
+
+impl Admin<'_> {
+    /// Like [`Client::health_report`], with the failures that cause the problems. Masters of earlier versions name
+    /// none, and neither does any master to a client that is limited to a directory.
+    ///
+    /// # Errors
+    /// The masters refuse this client.
+    pub async fn incidents(self) -> Result<IncidentReport> {
+        match self.client.report_by(MasterRequest::Incidents).await? {
+            Some(report) => Ok(report),
+            None => Ok(IncidentReport { health: self.client.health_report().await?, incidents: vec![] }),
+        }
+    }
+
+    /// What holds without these stores and masters. With none, what holds now.
+    ///
+    /// # Errors
+    /// One of them is unknown, or the masters are of an earlier version.
+    pub async fn what_if(self, absence: Absence) -> Result<Impact> {
+        self.impacts(Some(absence)).await?.pop().ok_or(Error::Unexpected("an impact"))
+    }
+
+    /// What the loss of each disk, host and rack would mean, sorted by these kinds, and then with the worst first. At
+    /// most 1,000 of each kind are listed.
+    ///
+    /// # Errors
+    /// The masters are of an earlier version.
+    pub async fn what_if_each(self) -> Result<Vec<Impact>> {
+        self.impacts(None).await
+    }
+
+    async fn impacts(self, absence: Option<Absence>) -> Result<Vec<Impact>> {
+        let reply = if_supported(self.client.ask(MasterRequest::WhatIf(absence)).await)?;
+        unpack!(
+            reply.ok_or_else(|| needs_upgrade("the masters are of an earlier build: upgrade them"))?,
+            WhatIf,
+            "impacts"
+        )
     }
 }

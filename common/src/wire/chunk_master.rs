@@ -437,6 +437,9 @@ pub enum StoreRequest {
     /// Why a store is out of service, and its saved faults. This needs no lease. Masters of earlier
     /// builds answer `BadBody`.
     Condition { store: StoreId, condition: StoreCondition },
+    /// Asks where the store with this uuid has last run. A chunkserver does so before it registers any store, if its
+    /// disks name different servers. Earlier builds refuse it with `BadBody`.
+    FindStore { uuid: u128 },
 }
 
 pub const OVERWRITTEN_RULES: u16 = crate::Feature::Overwritten.version();
@@ -513,6 +516,12 @@ pub enum StoreReply {
     Copies(CopyList),
     /// Answer to `Condition`: the faults that the store keeps from now on, in place of its earlier list.
     Faults(Vec<FaultRecord>),
+    StoreFound {
+        /// The address of the store's last registration.
+        addr: SocketAddr,
+        /// The address of one of its server's stores that has a lease.
+        server_live_at: Option<SocketAddr>,
+    },
 }
 
 impl Message for StoreRequest {

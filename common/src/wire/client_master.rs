@@ -436,6 +436,11 @@ pub enum MasterRequest {
     },
     /// The last backup, and the schedule. Earlier builds refuse it with `BadBody`.
     BackupStatus,
+    /// Like `HealthReport`, with the failures that cause the problems. Earlier builds refuse it with `BadBody`.
+    Incidents,
+    /// What holds without these parts, or else without each disk, host and rack. Earlier builds refuse it with
+    /// `BadBody`.
+    WhatIf(Option<super::health::outlook::Absence>),
 }
 
 impl MasterRequest {
@@ -621,6 +626,9 @@ pub enum MasterReply {
         files: Vec<Lockable>,
     },
     BackupStatus(backups::BackupStatus),
+    Incidents(super::health::IncidentReport),
+    /// Sorted by kind, and then with the worst loss first.
+    WhatIf(Vec<super::health::outlook::Impact>),
 }
 
 impl MasterReply {

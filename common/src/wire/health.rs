@@ -1,6 +1,7 @@
 //! The health of a cluster: its problems, and what an administrator does about them.
 
 pub mod events;
+pub mod outlook;
 pub mod stops;
 
 use crate::problem::{ItemContent, ProblemCode};
@@ -83,4 +84,41 @@ pub struct HealthReport {
     pub chunks: Vec<(u8, u8, u64)>,
     /// Bytes that clients can still store, with all replicas on different servers.
     pub usable_free: u64,
+}
+
+/// One failure, such as that of a host, and the problems that it causes.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Incident {
+    /// What has failed: `node1 is down`.
+    pub title: String,
+    /// The positions of its problems in [`HealthReport::problems`]. A problem has at most one incident.
+    pub problems: Vec<u32>,
+    /// What to do, in place of the remedies of those problems.
+    pub remedy: String,
+}
+
+/// The leader's answer to `MasterRequest::Incidents`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct IncidentReport {
+    /// The problems, each with a remedy of its own.
+    pub health: HealthReport,
+    /// The failures that explain some of them.
+    pub incidents: Vec<Incident>,
+}
+
+impl IncidentReport {
+    /// The problems that an incident causes.
+    pub fn effects_of<'a>(&'a self, incident: &'a Incident) -> impl Iterator<Item = &'a Problem> {
+        incident.problems.iter().filter_map(|at| self.health.problems.get(*at as usize))
+    }
+
+    /// The problems of this severity that belong to no incident. Critical ones are shown above the incidents.
+    pub fn other_problems(&self, severity: Severity) -> impl Iterator<Item = &Problem> {
+        let is_effect = |at: &u32| self.incidents.iter().any(|incident| incident.problems.contains(at));
+        (0..)
+            .zip(&self.health.problems)
+            .filter(move |(at, _)| !is_effect(at))
+            .map(|(_, problem)| problem)
+            .filter(move |problem| problem.severity == severity)
+    }
 }

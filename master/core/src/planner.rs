@@ -15,7 +15,6 @@ pub(crate) mod forms;
 mod search;
 mod spread;
 mod steps;
-pub(crate) mod stops;
 mod targets;
 mod traffic;
 mod view;
@@ -24,6 +23,7 @@ pub use search::RepairCursor;
 pub use traffic::Traffic;
 pub use view::{KnownStores, StoreView};
 
+use crate::state::storage::chunks::index::ReplicaSetKey;
 use crate::{Chunk, ChunkStores, Metadata};
 use common::wire::client_master::RepairItem;
 use common::{ChunkHandle, Code, Feature, Mutant, StoreId};
@@ -92,6 +92,8 @@ pub enum BlockReason {
     ReplicaDown,
     /// A store with an old copy is down, but not yet considered dead.
     OldCopyDown,
+    /// The chunk could move only to a server whose stop was promised, and would then depend on it.
+    TargetInMaintenance,
     /// All replicas are down.
     NoReplica,
     /// Too many strips are down.
@@ -119,6 +121,7 @@ impl BlockReason {
             BlockReason::Busy => "the stores it could go to have enough to do",
             BlockReason::ReplicaDown => "a member is down, and may be back soon",
             BlockReason::OldCopyDown => "a store that holds an old copy is down, and may be back soon",
+            BlockReason::TargetInMaintenance => "the servers it could go to are in maintenance",
             BlockReason::NoReplica => "no replica is live: a server that has one must be started",
             BlockReason::FewStrips => "too few strips are live: a server that has one must be started",
             BlockReason::RebuildFailed => "its last rebuild found too many strips damaged, or a full disk",
@@ -146,7 +149,11 @@ impl BlockReason {
 
     /// Whether the wait needs no remedy: copies end, and a store that is down returns or is considered dead.
     pub fn ends_by_itself(self) -> bool {
-        self.is_transient() || matches!(self, BlockReason::ReplicaDown | BlockReason::OldCopyDown)
+        self.is_transient()
+            || matches!(
+                self,
+                BlockReason::ReplicaDown | BlockReason::OldCopyDown | BlockReason::TargetInMaintenance
+            )
     }
 }
 
@@ -203,6 +210,18 @@ impl<'a> Planner<'a> {
     /// `Unbalanced` although no store may take it.
     pub fn flaw(self, handle: ChunkHandle) -> Option<Flaw> {
         self.for_chunk(handle)?.flaws().next()
+    }
+
+    /// False if the chunks of a set are lost, or no store has space for them.
+    pub(crate) fn can_repair(self, set: ReplicaSetKey) -> bool {
+        use BlockReason::{FewStrips, NoRack, NoServerForStrip, NoSpace, Refused};
+        !matches!(
+            self.first_chunk_of(set).map(|first| self.plan(first, 0)),
+            Some(Plan::Blocked(
+                _,
+                FewStrips | NoServerForStrip | NoSpace | NoRack | Refused(Code::NoServers | Code::Lost)
+            ))
+        )
     }
 
     /// Plans the next step for a chunk. `salt` decides between equally good stores.

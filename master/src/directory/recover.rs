@@ -448,6 +448,10 @@ impl Handler for SurveyServer {
                     self.listings.lock().expect("never poisoned").add_access(uuid, server, part, last);
                     Reply::new(StoreReply::Done, vec![])
                 }
+                // A chunkserver must not wait for this answer, since the recovery waits for its stores.
+                Ok(StoreRequest::FindStore { .. }) => {
+                    Reply::new(StoreReply::Refused { refusal: Code::Unexpected.into(), leader: None }, vec![])
+                }
                 // This makes the store register.
                 Ok(
                     StoreRequest::Heartbeat(_)

@@ -3,6 +3,7 @@
 //! stores report to it.
 
 use crate::leader::Leader;
+use crate::leader::installation::INSTALLATION;
 use common::metrics::Histogram;
 use common::problem::ProblemCode;
 use common::wire::chunk_master::condition::{FaultRecord, OutageCause, StoreCondition};
@@ -273,18 +274,17 @@ impl Observations {
         known.needed_full_masters.iter().map(|(id, since)| (*id, since.elapsed())).max_by_key(|(_, age)| *age)
     }
 
-    /// The observations for a report. `live` contains the stores with a recent heartbeat, and `scrubs` the
-    /// last reports of stores on their scrubs.
+    /// The observations for a report. `live` contains the stores with a recent heartbeat, and `masters` the
+    /// members of the group.
     pub fn view(
         &self,
         leader: &Leader,
         state: &Metadata,
         live: &BTreeSet<StoreId>,
-        scrubs: BTreeMap<StoreId, (u64, u64)>,
+        masters: BTreeMap<u64, Member>,
     ) -> LeaderView {
         let now_ns = leader.log_time_ns();
         let led_ms = leader.led_for().as_millis() as u64;
-        let masters = leader.members().map(|members| members.all).unwrap_or_default();
         let (repairs, _) = leader.repairs.lock().clone();
         let unreachable_stores = leader.decide(|leadership, _, now| leadership.unreachable_stores(now));
 
@@ -310,7 +310,7 @@ impl Observations {
                 .iter()
                 .map(|(id, (at, _))| (*id, elapsed_ms(at)))
                 .collect(),
-            scrubs,
+            installation: *INSTALLATION,
             masters: observed.voters(masters),
             repairs,
             mixed_versions_ms: observed.mixed_builds.as_ref().map(elapsed_ms),
@@ -320,6 +320,14 @@ impl Observations {
             ..LeaderView::default()
         };
         observed.conditions.complete(view, state)
+    }
+
+    /// What `Majority` needs to know.
+    pub fn view_of_masters(&self, leader: &Leader, masters: BTreeMap<u64, Member>) -> LeaderView {
+        let now_ns = leader.log_time_ns();
+        let mut observed = self.0.lock();
+        observed.silent_masters.retain(|id, _| masters.get(id).is_none_or(|member| !member.live));
+        LeaderView { now_ns, masters: observed.voters(masters), ..LeaderView::default() }
     }
 }
 
@@ -335,6 +343,7 @@ impl Observed {
             (
                 id,
                 MasterView {
+                    is_catching_up: !member.has_caught_up(),
                     addr: member.addr,
                     silent_ms,
                     behind_ms,

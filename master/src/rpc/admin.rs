@@ -4,9 +4,12 @@ use super::denied::RpcResult;
 use super::reader::StateReader;
 use crate::leader::Leader;
 use crate::server::Master;
-use common::wire::client_master::{DrainItem, Health, MasterReply, Remaining};
+use common::wire::client_master::{Health, MasterReply, Remaining};
 use common::wire::erasure::ErasureReport;
-use common::{ChunkHandle, StoreId};
+use common::wire::health::IncidentReport;
+use common::wire::health::outlook::Absence;
+use common::{ChunkHandle, Code, Refusal, StoreId};
+use master_core::leader::Outlook;
 use master_core::planner::{Planner, StoreView};
 use master_core::{Answer, HealthCheck, Metadata, erasure_report};
 use std::sync::Arc;
@@ -80,7 +83,7 @@ impl Reports {
 
     /// The consequences of declaring a store lost.
     pub(super) async fn remaining_without(&self, store: StoreId) -> RpcResult<Remaining> {
-        self.reader.slow_query(move |state, _| state.contents().impact_of_losing(store)).await
+        self.reader.slow_query(move |state, _| Outlook::of_leases(state).remaining_without(store)).await
     }
 
     /// Counts chunks by their live replicas.
@@ -102,26 +105,42 @@ impl Reports {
     }
 
     /// The problems of the cluster. A client that is limited to a directory does not learn the names of files
-    /// elsewhere.
-    pub(super) async fn limited_health_report(&self, is_limited: bool) -> RpcResult {
-        let mut report = self.master.health_findings().await?.into_report();
+    /// elsewhere, or of disks.
+    pub(super) async fn incidents(&self, is_limited: bool) -> RpcResult<IncidentReport> {
+        let mut report = self.master.health_findings().await?.into_incident_report();
         if is_limited {
-            report.problems.iter_mut().for_each(|problem| problem.items.clear());
+            report.health.problems.iter_mut().for_each(|problem| problem.items.clear());
+            report.incidents.clear();
         }
-        Ok(MasterReply::HealthReport(report))
+        Ok(report)
+    }
+
+    /// What holds without these parts, or else without each disk, host and rack.
+    pub(super) async fn what_if(&self, absence: Option<Absence>) -> RpcResult {
+        let (state, live) = self.master.live_stores().await?;
+        let members = self.leader.members().ok_or(Refusal::from(Code::NotLeader))?;
+        for id in absence.iter().flat_map(|absence| &absence.masters) {
+            members.get(*id).map_err(|why| Refusal::new(Code::BadArgument, why))?;
+        }
+        let view = self.leader.observations.view(&self.leader, &state, &live, members.all);
+        let impacts = common_net::off_thread(move || {
+            let outlook = Outlook::new(&state, &view);
+            absence.map_or_else(
+                || Ok(outlook.without_each_part(&view)),
+                |absence| Ok(vec![outlook.without(&absence)?]),
+            )
+        });
+        let impacts: Answer<_> = impacts.await.map_err(|_| Refusal::from(Code::Unavailable))?;
+        Ok(MasterReply::WhatIf(impacts?))
     }
 }
 
 /// The chunks that are left on stores with a drain of their own.
 pub(super) fn store_drains(state: &Metadata, _now_ns: u64) -> Answer<MasterReply> {
-    Ok(MasterReply::StoreDrains(state.storage().store_drains()))
+    Ok(MasterReply::StoreDrains(Outlook::of_leases(state).store_drains()))
 }
 
 /// The chunks that are left on drained servers.
 pub(super) fn drains(state: &Metadata, _now_ns: u64) -> Answer<MasterReply> {
-    let item = |server| {
-        let (chunks, copies) = state.storage().copies_left_on(server);
-        DrainItem { server, chunks, copies }
-    };
-    Ok(MasterReply::Drains(state.storage().draining().map(item).collect()))
+    Ok(MasterReply::Drains(Outlook::of_leases(state).server_drains()))
 }

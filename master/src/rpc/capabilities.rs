@@ -103,6 +103,8 @@ fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Figures(_)
         | MasterReply::Scrubs(_)
         | MasterReply::BackupStatus(_)
+        | MasterReply::Incidents(_)
+        | MasterReply::WhatIf(_)
         | MasterReply::Minutes(_)
         | MasterReply::Trends(_)
         | MasterReply::Caps(_)

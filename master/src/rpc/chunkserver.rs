@@ -186,6 +186,9 @@ impl StoreRequests {
                     .await?;
                 StoreReply::Faults(self.leader.observations.on_condition(&self.leader, store, &condition))
             }
+            StoreRequest::FindStore { uuid } => {
+                self.read(|state| state.storage().stores().locate(uuid)).await?
+            }
             StoreRequest::Late { store, session, ms } => self.on_slow_disk(store, session, ms).await?,
             StoreRequest::Details { uuid, incarnation, details } => {
                 self.on_store_details(uuid, incarnation, details).await?

@@ -213,7 +213,13 @@ impl Rpc {
                 Ok(MasterReply::Time(self.leader.wall_ns()))
             }
             MasterRequest::Health => self.reports.health().await,
-            MasterRequest::HealthReport => self.reports.limited_health_report(limits.is_some()).await,
+            MasterRequest::HealthReport => {
+                Ok(MasterReply::HealthReport(self.reports.incidents(limits.is_some()).await?.health))
+            }
+            MasterRequest::Incidents => {
+                self.reports.incidents(limits.is_some()).await.map(MasterReply::Incidents)
+            }
+            MasterRequest::WhatIf(absence) => self.reports.what_if(absence).await,
             MasterRequest::Figures { after_ms, limit } => {
                 self.reader
                     .query(|state| {

@@ -9,6 +9,7 @@ use crate::server::Master;
 use common::limits::RAFT_HEARTBEAT_MS;
 use common::wire::client_master::{MasterChange, MasterIdentity, MasterReply};
 use common::{Code, Feature, Principal, Refusal};
+use master_core::leader::Majority;
 use master_core::members::Members;
 use master_core::{AccessCommand, Command, require};
 use openraft::ChangeMembers;
@@ -41,6 +42,9 @@ pub(super) struct GroupChanges {
     master: Arc<Master>,
     leader: Arc<Leader>,
     reader: StateReader,
+    /// Held from the verdict on a master's stop or removal until that is in the log, so that neither relies on the
+    /// master of the other.
+    pub(super) departures: tokio::sync::Mutex<()>,
 }
 
 impl GroupChanges {
@@ -49,6 +53,7 @@ impl GroupChanges {
             master: master.clone(),
             leader: master.leader.clone(),
             reader: StateReader::new(master),
+            departures: tokio::sync::Mutex::default(),
         }
     }
 
@@ -147,6 +152,12 @@ impl GroupChanges {
 
     async fn add_master(&self, id: u64, addr: String, force: bool) -> Result<(), Refusal> {
         self.wait_until(|members| members.can_add(id, &addr, force)).await?;
+        let is_new_voter = self.leader.members().is_some_and(|members| members.is_non_voter(id));
+        if is_new_voter && !force && self.leader.is_in_maintenance(id) {
+            return Err(refused(format!(
+                "master {id} is in maintenance, so it may stop at any moment; end that first"
+            )));
+        }
         let found = self.identify(id, &addr, None).await?;
         if found.leader == Some(id) {
             return Err(refused(format!(
@@ -249,7 +260,13 @@ impl GroupChanges {
     }
 
     async fn leave_group(&self, id: u64, force: bool) -> Result<(), Refusal> {
-        self.wait_until(|members| members.can_remove(id, force)).await?;
+        let _no_stop = self.departures.lock().await;
+        self.wait_until(|members| {
+            members.get(id)?;
+            let view = self.leader.observations.view_of_masters(&self.leader, members.all.clone());
+            Majority::new(self.leader.state().storage().stores(), &view).may_remove(id, force)
+        })
+        .await?;
         let ids = BTreeSet::from([id]);
         if self.leader.members().is_some_and(|members| members.is_non_voter(id)) {
             self.change_members(ChangeMembers::RemoveNodes(ids), true).await

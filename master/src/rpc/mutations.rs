@@ -176,7 +176,7 @@ impl Mutations {
             if state.journal().is_answered(request) {
                 Ok(())
             } else {
-                state.storage().may_forget_store(*store)
+                master_core::leader::Outlook::of_leases(state).may_forget(*store)
             }
         };
         self.reader.query(check).await

@@ -1,4 +1,4 @@
-//! Planned stops of servers: asks `Stops` for its verdict, and writes the maintenance to the log.
+//! Planned stops of servers: asks `Outlook` for its verdict, and writes the maintenance to the log.
 
 use super::denied::{RpcResult, deny};
 use super::events::Auditor;
@@ -10,7 +10,7 @@ use common::limits::MAINTENANCE_MS_MAX;
 use common::wire::client_master::{MaintenanceItem, MasterReply, MasterRequest, Mutation};
 use common::wire::health::stops::{StopAction, StopCost, StopVerdict};
 use common::{ClientId, Code, Feature, PeerIdentity, Principal, Refusal, RequestId};
-use master_core::leader::StopCheck;
+use master_core::leader::Outlook;
 use master_core::members::{Member, Members};
 use master_core::{Answer, Command, Reply};
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl PlannedStops {
     async fn query_stops<T: Send + 'static>(
         &self,
         involves_masters: bool,
-        ask: impl FnOnce(&StopCheck) -> Answer<T> + Send + 'static,
+        ask: impl FnOnce(&Outlook, &Members) -> Answer<T> + Send + 'static,
     ) -> RpcResult<T> {
         self.leader.ensure_linearizable().await?;
         let awaited = if involves_masters { self.group.awaited_masters() } else { vec![] };
@@ -57,13 +57,16 @@ impl PlannedStops {
             |now: &Members| awaited.iter().all(|id| now.get(*id).is_ok_and(Member::has_caught_up));
         let masters = self.group.members_when(have_answered).await?;
         let (state, live) = self.master.live_stores().await?;
-        let stops = StopCheck::new(state, live, masters, self.leader.log_time_ns());
-        let answer = common_net::task::spawn_blocking(move || ask(&stops)).await;
+        let view = self.leader.observations.view(&self.leader, &state, &live, masters.all.clone());
+        let answer =
+            common_net::task::spawn_blocking(move || ask(&Outlook::new(&state, &view), &masters)).await;
         Ok(answer.map_err(|error| Refusal::new(Code::Unavailable, error))??)
     }
 
     pub(super) async fn stops(&self) -> RpcResult {
-        self.query_stops(true, StopCheck::all_verdicts).await.map(MasterReply::Stops)
+        self.query_stops(true, |outlook, masters| outlook.promised_stops(masters))
+            .await
+            .map(MasterReply::Stops)
     }
 
     /// Like `stops`, for clients that know only the maintenance of chunkservers.
@@ -73,7 +76,7 @@ impl PlannedStops {
                 Principal::Server(server) => Some(MaintenanceItem { server, left_ms, chunks, at_risk }),
                 Principal::Master(_) | Principal::Client(_) => None,
             };
-        let all = self.query_stops(false, StopCheck::all_verdicts).await?;
+        let all = self.query_stops(false, |outlook, masters| outlook.promised_stops(masters)).await?;
         Ok(MasterReply::Maintained(all.into_iter().filter_map(item).collect()))
     }
 
@@ -98,12 +101,14 @@ impl PlannedStops {
             }
         };
 
+        let is_master = matches!(who, Principal::Master(_));
+        let _no_removal = if is_master { Some(self.group.departures.lock().await) } else { None };
         let mut last = self.announcer.0.lock().await;
         self.leader.ensure_linearizable().await?;
         // Another leader could allow a stop between the verdict and the entry, so both must be of one term.
         let term = self.leader.begin_term_if_new().ok_or(Refusal::from(Code::NotLeader))?;
-        let is_master = matches!(who, Principal::Master(_));
-        let verdict = self.query_stops(is_master, move |stops| stops.verdict(who)).await?;
+        let verdict =
+            self.query_stops(is_master, move |outlook, masters| outlook.stop_verdict(masters, who)).await?;
         // A server that sends the request itself is running, whatever the state says. Maintenance of a server
         // that is already down costs nothing: it only defers repairs.
         let is_stopped = named.is_some() && !is_master && !verdict.is_up;

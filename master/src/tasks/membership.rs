@@ -167,7 +167,9 @@ async fn complete_change(master: &Master) -> bool {
 /// Promotes masters that have joined with a token to voters.
 async fn promote(master: &Master) {
     let Ok(_turn) = master.membership_lock.try_lock() else { return };
-    let joined = master.leader.state().access().masters().map(|(id, _)| id).collect();
+    let mut joined: std::collections::BTreeSet<u64> =
+        master.leader.state().access().masters().map(|(id, _)| id).collect();
+    joined.retain(|id| !master.leader.is_in_maintenance(*id));
     let ready = master.leader.members().map(|members| members.to_promote(&joined)).unwrap_or_default();
     if ready.is_empty() {
         return;

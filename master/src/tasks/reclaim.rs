@@ -5,7 +5,8 @@ use super::{EXPIRE_INODES_MAX, orphans_known_ns};
 use crate::leader::Leader;
 use crate::server::Master;
 use common::Feature;
-use common::wire::health::events::{EventKind, EventNote};
+use common::wire::health::events::{EventKind, EventNote, TRASH_RECLAIMED_EVENT};
+use futures::future::join_all;
 use master_core::{Command, ExpiryCutoffs, ReclaimFinding, ReclaimSearch};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -49,9 +50,19 @@ pub async fn run(master: Arc<Master>) {
         if Instant::now() < search_at {
             continue;
         }
-        let command = reclaim_for_stores(leader, &mut search).await;
-        search_at = Instant::now() + if command.is_some() { SPACE_COUNTED_AFTER } else { SEARCH_EVERY };
-        if let Some(command) = command {
+        let Relief { purge, spared_replicas } =
+            relief_for_stores(leader, &mut search).await.unwrap_or_default();
+        let frees_space = purge.is_some() || !spared_replicas.is_empty();
+        if !spared_replicas.is_empty() {
+            tracing::info!(
+                chunks = spared_replicas.len(),
+                "deleted files give up their replicas on full disks"
+            );
+            // The next round finds those again that have failed.
+            join_all(spared_replicas.into_iter().map(|command| leader.propose(command, Some(term)))).await;
+        }
+        search_at = Instant::now() + if frees_space { SPACE_COUNTED_AFTER } else { SEARCH_EVERY };
+        if let Some(command) = purge {
             let stores: Vec<String> =
                 leader.state().storage().stores().crowded().map(|(id, _)| id.to_string()).collect();
             tracing::warn!(
@@ -69,7 +80,7 @@ pub async fn run(master: Arc<Master>) {
                 );
                 master
                     .record_event(
-                        EventNote::new(EventKind::Cluster, "TRASH_RECLAIMED", "", &text),
+                        EventNote::new(EventKind::Cluster, TRASH_RECLAIMED_EVENT, "", &text),
                         Some(term),
                     )
                     .await;
@@ -89,8 +100,14 @@ async fn reclaim_for_quotas(leader: &Leader, term: u64) {
     }
 }
 
-/// The command that frees space on nearly full stores, if any.
-async fn reclaim_for_stores(leader: &Leader, search: &mut ReclaimSearch) -> Option<Command> {
+/// The commands that free space on nearly full stores.
+#[derive(Default)]
+struct Relief {
+    purge: Option<Command>,
+    spared_replicas: Vec<Command>,
+}
+
+async fn relief_for_stores(leader: &Leader, search: &mut ReclaimSearch) -> Option<Relief> {
     let claimed_ns = orphans_known_ns(leader);
     let crowded = Some(leader.state())
         .filter(|state| state.storage().stores().excess_bytes() > 0)
@@ -106,18 +123,18 @@ async fn reclaim_for_stores(leader: &Leader, search: &mut ReclaimSearch) -> Opti
             EXPIRE_INODES_MAX as usize,
             claimed_ns,
         )?;
-        return Some(Command::Expire {
-            before: ExpiryCutoffs { trash_ns, ..Default::default() },
-            budget: EXPIRE_INODES_MAX,
-        });
+        let before = ExpiryCutoffs { trash_ns, ..Default::default() };
+        let purge = Some(Command::Expire { before, budget: EXPIRE_INODES_MAX });
+        return Some(Relief { purge, spared_replicas: vec![] });
     }
 
     let mut taken = std::mem::take(search);
     let round =
         common_net::task::spawn_blocking(move || (taken.run_round(state.contents(), claimed_ns), taken));
     // The round is cancelled only when the master ends.
-    let (ReclaimFinding { reclaim, exhausted_until_ns: useless_until_ns }, searched) = round.await.ok()?;
+    let (ReclaimFinding { reclaim, spared_replicas, exhausted_until_ns: useless_until_ns }, searched) =
+        round.await.ok()?;
     *search = searched;
     leader.trash_searched_ns.store(useless_until_ns, Ordering::Relaxed);
-    reclaim.map(Command::Reclaim)
+    Some(Relief { purge: reclaim.map(Command::Reclaim), spared_replicas })
 }

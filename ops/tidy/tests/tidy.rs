@@ -483,9 +483,9 @@ fn a_problem_code_is_spelled_only_in_its_table_and_explained_on_its_page() {
         assert_eq!(spelled_in(&code), None, "{path}: use `ProblemCode`");
     }
 
-    // No report has `REPLICAS_MISSING`, which is only an event.
+    // No report has these two, which are only events.
     let page = std::fs::read_to_string(root().join("docs/health.md")).unwrap();
-    for name in codes.iter().filter(|name| **name != "REPLICAS_MISSING") {
+    for name in codes.iter().filter(|name| !["REPLICAS_MISSING", "HOST_DOWN"].contains(name)) {
         assert!(words(&page).any(|word| word == *name), "docs/health.md does not explain {name}");
     }
 }

@@ -139,8 +139,11 @@ impl World {
         let lost = self.servers.iter().filter(|s| s.lost).count();
         let least = MIN_REPLICAS.min(self.plan.options.replicas as usize);
         assert!(lost >= least, "{handle} is lost with {lost} stores");
-        let said =
-            self.masters.state.contents().impact_of_losing(members[0]).expect("it is known").loss.items;
+        let said = master_core::leader::Outlook::of_leases(&self.masters.state)
+            .remaining_without(members[0])
+            .expect("it is known")
+            .loss
+            .items;
         assert!(said.iter().any(|i| i.handle == handle), "the masters do not report {handle} as lost");
         self.stats.lost_chunks += 1;
     }

@@ -107,6 +107,11 @@ pub fn forgotten_name(text: &str) -> Result<TypedName, &'static str> {
     TypedName::parse(text, &[STORE, SERVER]).ok_or(STORE_HINT)
 }
 
+pub fn absent_name(text: &str) -> Result<TypedName, &'static str> {
+    let name = TypedName::parse(text, &[STORE, SERVER, MASTER]).filter(|_| text.parse::<u64>().is_err());
+    name.ok_or("name a store, a server or a host: s3, cs2, m1 or node1")
+}
+
 pub fn store_name(text: &str) -> Result<TypedName, &'static str> {
     TypedName::parse_part(text, &[STORE]).ok_or(STORE_HINT)
 }

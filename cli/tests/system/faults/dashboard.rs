@@ -196,6 +196,7 @@ fn two_hundred_servers_fit_a_phone_and_are_found_by_their_label() {
     wait_for_rows(&mut browser, ".chunkservers", 50);
 
     browser.value("document.querySelector('.chunkservers a').click()");
+    browser.wait_for("location.pathname === '/server' && document.readyState === 'complete'");
     wait_for_text(&mut browser, "main", "/srv/disk1/cairn");
     check_page(&mut browser, "200-server");
     assert!(browser.console.is_empty(), "{:#?}", browser.console);

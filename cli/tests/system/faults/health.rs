@@ -373,3 +373,22 @@ fn commands_do_not_wait_in_vain_and_name_what_is_refused() {
     let usage = c.runtime.block_on(c.client.usage(b"/q")).unwrap();
     assert!(usage.bytes < 5 << 20, "{usage:?}");
 }
+
+#[test]
+fn what_if_says_what_holds_without_the_named_servers() {
+    let c = TestCluster::start(1, 3);
+    c.ok(&["append", "/f", "one"]);
+    let answer = |names: &[&str]| -> serde_json::Value {
+        serde_json::from_slice(&c.ok(&[&["--json", "admin", "what-if"], names].concat())).unwrap()
+    };
+    let one = answer(&["cs1"]);
+    assert!(one["safe"] == true && one["replicas_left"] == 2 && one["repair"] == "no-server", "{one}");
+    let two = answer(&["cs1", "s2"]);
+    assert!(two["safe"] == false && two["unwritable"] == 1 && two["new_chunks"] == false, "{two}");
+    assert_eq!(answer(&["m1"])["majority"], false);
+    assert!(
+        String::from_utf8_lossy(&c.ok(&["admin", "what-if"]))
+            .contains(": 1 chunk would be lost; the masters would have no majority")
+    );
+    assert!(!c.cairn(&["admin", "what-if", "s9"]).status.success());
+}

@@ -12,6 +12,8 @@ const TEXT_BYTES_MAX: usize = 500;
 
 /// The code of the event that a master has become the leader.
 pub const LEADER_EVENT: &str = "LEADER";
+/// The code of the event that the masters have purged trash early.
+pub const TRASH_RECLAIMED_EVENT: &str = "TRASH_RECLAIMED";
 /// The code of the event that the maintenance of a server has begun or ended.
 pub const MAINTENANCE_EVENT: &str = "MAINTENANCE";
 /// The code of the event that the masters were restored.

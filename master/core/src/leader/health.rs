@@ -9,6 +9,8 @@ mod backups;
 pub(crate) mod conditions;
 pub mod findings;
 mod flapping;
+mod incidents;
+pub mod installation;
 mod next_failure;
 pub mod overload;
 pub(crate) mod quotas;
@@ -17,7 +19,9 @@ mod sick_stores;
 mod snapshots;
 mod unreachable;
 
-use super::ClockDoubt;
+use super::members::CLOCK_SKEW_NS_MAX;
+use super::outlook::hosts::host_of;
+use super::{ClockDoubt, Majority};
 use crate::planner::{BlockReason, PendingRepair};
 use crate::state::storage::chunks::attempts::RepairAttempts;
 use crate::state::storage::chunks::index::ReplicaSetKey;
@@ -36,7 +40,8 @@ use common::{ChunkHandle, FileId, Principal, ServerId, StoreId};
 use findings::{Finding, Findings, Item, problem, problem_of};
 use flapping::FlappingServers;
 use imbl::OrdMap;
-use next_failure::{has_majority_without, host_of, is_loopback};
+use installation::Installation;
+use next_failure::is_loopback;
 use sick_stores::is_explained;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,6 +117,15 @@ pub struct LeaderView {
     pub few_racks_ms: Option<u64>,
     /// Ages of the problems of `HealthCheck::cost_of_next_failure`, by their codes.
     pub next_failure_ms: BTreeMap<ProblemCode, u64>,
+    /// How the leader was started. Remedies assume the same for all servers.
+    pub installation: Installation,
+}
+
+impl LeaderView {
+    /// Whether a store has been suspected again and again.
+    pub(super) fn is_slow_for_long(&self, store: StoreId) -> bool {
+        self.suspected_ms.get(&store).is_some_and(|ms| *ms >= PERSISTENT_AFTER_MS)
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -121,6 +135,8 @@ pub struct MasterView {
     pub silent_ms: Option<u64>,
     /// How long the master has not kept up with the log, although it runs.
     pub behind_ms: Option<u64>,
+    /// Whether the master lags or is silent, perhaps for too short a time to call that a problem.
+    pub is_catching_up: bool,
     /// Why the master does not take part, although a process responds at its address.
     pub refusal: Option<String>,
     /// How long the master's state has been known to differ from the leader's.
@@ -183,7 +199,7 @@ fn sole_id_or<T: Ord + Display>(ids: impl IntoIterator<Item = T>, or: &str) -> S
 }
 
 /// The first ids or names of a list: `cs1, cs2 and 3 more`.
-fn short_list<T: Display>(all: impl IntoIterator<Item = T>) -> String {
+pub(super) fn short_list<T: Display>(all: impl IntoIterator<Item = T>) -> String {
     let all: Vec<String> = all.into_iter().map(|item| item.to_string()).collect();
     let shown = all[..all.len().min(PROBLEM_ITEMS_MAX)].join(", ");
     match all.len().saturating_sub(PROBLEM_ITEMS_MAX) {
@@ -192,23 +208,32 @@ fn short_list<T: Display>(all: impl IntoIterator<Item = T>) -> String {
     }
 }
 
-/// Instructions for restarting the masters or chunkservers on these hosts. `cairn up` does not start a single
-/// server again, and its restart also stops the master of the host.
-fn how_to_start(kind: &str, hosts: &BTreeSet<String>, view: &LeaderView) -> String {
+/// Instructions for restarting the masters or chunkservers on these hosts.
+fn how_to_start(kind: &str, hosts: &BTreeSet<String>, stores: &Stores, view: &LeaderView) -> String {
     let is_local = hosts.iter().all(|host| is_loopback(host) == Some(true));
     let (place, there) = match hosts.len() {
         _ if is_local => ("its host".into(), "on that host"),
         1 => (format!("host {}", short_list(hosts)), "on that host"),
         _ => (format!("hosts {}", short_list(hosts)), "on one of these hosts at a time"),
     };
-    let cost = if view.masters.is_empty() || hosts.iter().all(|host| has_majority_without(host, view)) {
-        ""
-    } else {
-        "this stops the whole cluster for a moment: "
+    let majority = Majority::new(stores, view);
+    let can_spare = |host: &String| {
+        let own = view.masters.iter().filter(|(_, master)| host_of(&master.addr) == host);
+        view.masters.is_empty() || majority.holds_without(&Vec::from_iter(own.map(|(id, _)| *id)))
     };
-    format!(
-        "Start the {kind} on {place}. In a cluster of `cairn up`, {cost}type `cairn down` and then `cairn up --detach` {there}."
-    )
+    let how = view.installation.how_to_start(&[kind], there, hosts.iter().all(can_spare));
+    format!("Start the {kind} on {place}. {how}")
+}
+
+/// Where a store is, if it has reported that: ` (host:/data)`.
+fn location_of_store(stores: &Stores, id: StoreId) -> String {
+    stores.details(id).map_or(String::new(), |at| format!(" ({}:{})", at.host, at.dir))
+}
+
+/// A store with its server, and where it is: `s3 of cs2 (host:/data)`.
+pub(super) fn name_of_store(stores: &Stores, id: StoreId) -> String {
+    let server = stores.get(&id).map_or(String::new(), |store| format!(" of {}", store.server));
+    format!("{id}{server}{}", location_of_store(stores, id))
 }
 
 /// The parts of the state on which the cluster's health depends.
@@ -256,7 +281,7 @@ impl<'a> HealthCheck<'a> {
         problems.extend(self.repeated_disk_errors(view));
         problems.extend(self.different_replicas(view));
 
-        problems.extend(master_problems(view));
+        problems.extend(master_problems(self.stores, view));
         problems.extend(self.store_problems(view));
         problems.extend(self.unreachable_stores(view));
         problems.extend(self.overload_problem(view));
@@ -284,7 +309,8 @@ impl<'a> HealthCheck<'a> {
         common::cold::sort_by_key(&mut problems, |problem| Reverse(problem.severity));
         let counts = self.chunks.replica_counts(|store| !view.down_ms.contains_key(&store));
         let chunks = counts.into_iter().map(|c| (c.want, c.live, c.chunks)).collect();
-        Findings { problems, chunks, usable_free: space.free }
+        let (incidents, down_hosts) = self.incidents(&problems, view);
+        Findings { problems, incidents, down_hosts, chunks, usable_free: space.free }
     }
 
     /// The findings as clients get them.
@@ -475,7 +501,7 @@ impl<'a> HealthCheck<'a> {
 
         let place = |id: &StoreId| {
             let server = self.stores.get(id).map_or(String::new(), |store| format!(" on {}", store.server));
-            format!("{id}{server}{}", self.location_of_store(*id))
+            format!("{id}{server}{}", location_of_store(self.stores, *id))
         };
 
         let start = (!servers.is_empty()).then(|| format!("start {}", short_list(&servers)));
@@ -492,26 +518,15 @@ impl<'a> HealthCheck<'a> {
         self.access.is_removed_server(server)
     }
 
-    /// Where a store is, if it has reported that: ` (host:/data)`.
-    fn location_of_store(&self, id: StoreId) -> String {
-        self.stores.details(id).map_or(String::new(), |at| format!(" ({}:{})", at.host, at.dir))
-    }
-
     /// The server for `cairn admin drain` if these stores are on a single one.
     fn server_argument(&self, stores: impl Iterator<Item = StoreId>) -> String {
         sole_id_or(stores.filter_map(|id| self.stores.get(&id)).map(|store| store.server), "SERVER")
     }
 
-    /// A store with its server, and where it is: `s3 of cs2 (host:/data)`.
-    fn name_of_store(&self, id: StoreId) -> String {
-        let server = self.stores.get(&id).map_or(String::new(), |store| format!(" of {}", store.server));
-        format!("{id}{server}{}", self.location_of_store(id))
-    }
-
     /// The present name of a store or a directory, unless it is gone. The id of a server is its name already.
     pub(super) fn name_of_subject(&self, subject: Subject) -> Option<String> {
         match subject {
-            Subject::Store(id) => self.stores.get(&id).map(|_| self.name_of_store(id)),
+            Subject::Store(id) => self.stores.get(&id).map(|_| name_of_store(self.stores, id)),
             Subject::Directory(id) if self.tree.inodes().contains_key(&id) => {
                 Some(format!("{} ({id})", printable(&self.tree.path_for_event(id)?)))
             }
@@ -520,7 +535,7 @@ impl<'a> HealthCheck<'a> {
     }
 
     fn store_item(&self, id: StoreId) -> Item {
-        Item::of(Subject::Store(id), self.name_of_store(id))
+        Item::of(Subject::Store(id), name_of_store(self.stores, id))
     }
 
     fn with_store_names(&self, stores: impl Iterator<Item = (StoreId, u64)>) -> Vec<(Item, u64)> {
@@ -598,7 +613,7 @@ impl<'a> HealthCheck<'a> {
         let (copies, ages): (Vec<_>, Vec<u64>) = lasting.map(|(copy, ms)| (*copy, *ms)).unzip();
 
         let name = |(store, handle): &(StoreId, ChunkHandle)| {
-            format!("{} on {}", self.name_of_file(*handle), self.name_of_store(*store))
+            format!("{} on {}", self.name_of_file(*handle), name_of_store(self.stores, *store))
         };
         let items: Vec<String> = copies.iter().take(PROBLEM_ITEMS_MAX).map(name).collect();
         let remedy = "Cairn cannot replace these damaged copies. Start the servers that are down, or add one. Files with a single replica are damaged for good: restore them from a backup, and empty the trash with `cairn admin empty-trash`.";
@@ -656,7 +671,7 @@ impl<'a> HealthCheck<'a> {
         let slow = view
             .suspected_ms
             .iter()
-            .filter(|(id, ms)| **ms >= PERSISTENT_AFTER_MS && !view.down_ms.contains_key(*id));
+            .filter(|(id, _)| view.is_slow_for_long(**id) && !view.down_ms.contains_key(*id));
         // Each outage of a server makes its stores suspected, which says nothing about their disks.
         let flapping = FlappingServers::find(self.state, view);
         let slow = slow.filter(|(id, _)| !flapping.has_store(**id, self.state));
@@ -671,7 +686,7 @@ impl<'a> HealthCheck<'a> {
             down.iter().filter_map(|(id, _)| Some(self.stores.get(id)?.register.addr.ip().to_string()));
         let start = format!(
             "{} Its log says why it ended. If its process is running, check whether it hangs or is cut off. If it will not return, `cairn admin repair --wait` waits for new replicas, and `cairn admin forget {}` then removes the store.",
-            how_to_start("chunkserver", &hosts.collect(), view),
+            how_to_start("chunkserver", &hosts.collect(), self.stores, view),
             only_store(&down)
         );
         let forget = format!(
@@ -743,8 +758,9 @@ impl<'a> HealthCheck<'a> {
         let versions = self.stores_by_version(&view.down_ms);
         let (most, _) = versions.iter().max_by_key(|(_, stores)| stores.len())?;
         let others = versions.iter().filter(|(version, _)| *version != most);
-        let item =
-            |version: &str, id: StoreId| (Item::from(format!("{}: {version}", self.name_of_store(id))), ms);
+        let item = |version: &str, id: StoreId| {
+            (Item::from(format!("{}: {version}", name_of_store(self.stores, id))), ms)
+        };
         let items = others.flat_map(|(version, ids)| ids.iter().map(move |id| item(version, *id))).collect();
         let remedy = format!("Most chunkservers have version {most}. Install one version on all servers.");
         problem_of(ProblemCode::VersionsMixed, Severity::Warning, items, remedy)
@@ -763,7 +779,7 @@ fn master_item(id: u64, master: &MasterView, detail: &str) -> Item {
 
 /// Masters that do not answer, or have another state. Without a majority there is no leader, and so no
 /// report.
-fn master_problems(view: &LeaderView) -> impl Iterator<Item = Finding> {
+fn master_problems(stores: &Stores, view: &LeaderView) -> impl Iterator<Item = Finding> {
     // The masters, and the id for a command if there is only one.
     let list = |age: fn(&MasterView) -> Option<u64>| -> (Vec<(Item, u64)>, String) {
         let item = |(id, master): (&u64, &MasterView)| {
@@ -786,7 +802,8 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Finding> {
     };
 
     let hosts = view.masters.values().filter(|master| master.silent_ms.is_some());
-    let start = how_to_start("master", &hosts.map(|master| host_of(&master.addr).into()).collect(), view);
+    let start =
+        how_to_start("master", &hosts.map(|master| host_of(&master.addr).into()).collect(), stores, view);
     let start = format!(
         "{start} If it runs, check whether its disk hangs, and its network. If its disk is lost, remove it with `cairn admin master remove {silent_id}`, and let another one join with `cairn admin token --master`. If it has another address now, `cairn admin master move {silent_id} ADDRESS` tells the others.{then}"
     );
@@ -817,12 +834,6 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Finding> {
         ),
     };
 
-    let clock = |(id, master): (&u64, &MasterView)| {
-        let (ahead_s, ms) = master.clock_skew?;
-        let direction = if ahead_s < 0 { "behind" } else { "ahead of" };
-        let skew = format!(": {} s {direction} the leader", ahead_s.unsigned_abs());
-        Some((master_item(*id, master, &skew), ms))
-    };
     let pause = view.clock_doubt.map(|(doubt, ms)| {
         let (why, how_long) = match doubt {
             ClockDoubt::Disputed => ("disagree on the time", "until most of them agree"),
@@ -831,7 +842,7 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Finding> {
         let text = format!("masters {why}: lifecycle rules and snapshot schedules pause {how_long}");
         (Item::of(Subject::AllMasters, text), ms)
     });
-    let clocks = pause.into_iter().chain(view.masters.iter().filter_map(clock)).collect();
+    let clocks = pause.into_iter().chain(wrong_clocks(view)).collect();
     let synchronize = "Run an NTP client on all masters; `timedatectl` shows its state. Files get the time on which most masters agree.";
 
     let problems = [
@@ -842,6 +853,27 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Finding> {
         problem_of(ProblemCode::ClocksDiffer, Severity::Warning, clocks, synchronize),
     ];
     problems.into_iter().flatten()
+}
+
+/// The masters whose clocks differ from the leader's. If most masters agree on another time, it is the leader that
+/// is wrong, and those that agree with it.
+fn wrong_clocks(view: &LeaderView) -> Vec<(Item, u64)> {
+    let item = |id: u64, ahead_s: i64, of: &str| {
+        let direction = if ahead_s < 0 { "behind" } else { "ahead of" };
+        master_item(id, &view.masters[&id], &format!(": {} s {direction} {of}", ahead_s.unsigned_abs()))
+    };
+    let skews = || view.masters.iter().filter_map(|(id, master)| Some((*id, master.clock_skew?)));
+    let agree = |one_s: i64, other_s: i64| one_s.abs_diff(other_s) < CLOCK_SKEW_NS_MAX as u64 / 1_000_000_000;
+    let is_common = |ahead_s: i64| {
+        skews().filter(|(_, (other_s, _))| agree(ahead_s, *other_s)).count() > view.masters.len() / 2
+    };
+    let Some((_, (common_s, ms))) = skews().find(|(_, (ahead_s, _))| is_common(*ahead_s)) else {
+        return skews().map(|(id, (ahead_s, ms))| (item(id, ahead_s, "the leader"), ms)).collect();
+    };
+    let heard = view.masters.iter().filter(|(_, master)| master.silent_ms.is_none());
+    let own = heard.map(|(id, master)| (*id, master.clock_skew.map_or(0, |(ahead_s, _)| ahead_s)));
+    let wrong = own.filter(|(_, ahead_s)| !agree(*ahead_s, common_s));
+    wrong.map(|(id, ahead_s)| (item(id, ahead_s - common_s, "most masters"), ms)).collect()
 }
 
 fn is_low_space(space: &Space) -> bool {

@@ -195,19 +195,6 @@ impl Members {
         if voters + ready.len() == 2 { BTreeSet::new() } else { ready }
     }
 
-    pub fn can_remove(&self, id: u64, force: bool) -> Result<(), String> {
-        if !self.get(id)?.votes {
-            return Ok(());
-        }
-        let rest = self.all.iter().filter(|(other, member)| **other != id && member.votes);
-        let live = rest.clone().filter(|(_, member)| member.has_caught_up()).count();
-        let voters = rest.count();
-        if voters == 0 {
-            return Err(format!("master {id} is the only one that votes; add another one first"));
-        }
-        self.check_majority(live, voters, force)
-    }
-
     /// Checks that a master can get this address. A retry finds the address already set, and passes.
     pub fn can_move(&self, id: u64, addr: &str) -> Result<(), String> {
         self.get(id)?;
@@ -277,30 +264,22 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_of_live_voters_must_remain() {
+    fn a_new_voter_must_leave_a_majority_of_live_ones() {
         let mut members = members();
         members.all.remove(&4);
-        assert_eq!(members.can_remove(2, false), Ok(()));
-        assert_eq!(members.can_add(5, "h5:1", false), Ok(()));
-
         members.all.get_mut(&3).expect("it is there").live = false;
-        let said = members.can_remove(2, false).expect_err("one of two would be live");
-        assert!(said.contains("only 1 of 2") && said.contains("3 at h3:1"), "{said}");
-        assert_eq!(members.can_remove(2, true), Ok(()));
-        assert_eq!(members.can_remove(3, false), Ok(()), "the one that is down may go");
         assert_eq!(members.can_add(5, "h5:1", false), Ok(()), "three of four would be live");
-
-        members.all.remove(&3);
-        members.all.remove(&2);
-        assert!(members.can_remove(1, true).expect_err("it is the last").contains("the only one that votes"));
+        members.all.get_mut(&2).expect("it is there").live = false;
+        let said = members.can_add(5, "h5:1", false).expect_err("two of four would be live");
+        assert!(said.contains("only 2 of 4") && said.contains("3 at h3:1"), "{said}");
+        assert_eq!(members.can_add(5, "h5:1", true), Ok(()));
     }
 
     #[test]
     fn a_master_that_answers_without_progress_does_not_count() {
         let mut members = members();
         members.all.get_mut(&3).expect("it is there").behind_ms = Some(6000);
-        assert!(members.can_take_over(3).is_err() && members.can_remove(2, false).is_err());
-        assert_eq!(members.can_remove(3, false), Ok(()));
+        assert!(members.can_take_over(3).is_err());
         assert!(members.has_working_majority());
         members.all.get_mut(&2).expect("it is there").live = false;
         assert!(!members.has_working_majority());
@@ -382,7 +361,5 @@ mod tests {
         assert_eq!(said(members.can_move(2, "h3:1")), "h3:1 is the address of master 3");
         assert_eq!(members.can_move(2, "h2:1"), Ok(()), "a move can be repeated");
         assert!(said(members.can_move(77, "new:1")).contains("no master 77"));
-        assert!(said(members.can_remove(77, true)).contains("no master 77"));
-        assert_eq!(members.can_remove(4, false), Ok(()), "one that does not vote may always go");
     }
 }

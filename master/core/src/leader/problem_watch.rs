@@ -4,10 +4,11 @@ use super::health::HealthCheck;
 use super::health::findings::{Finding, Findings};
 use crate::Metadata;
 use crate::state::journal::events::ProblemKey;
+use common::ChunkHandle;
 use common::frozen_text::FrozenText;
 use common::problem::{EventWording, ProblemCode, Subject};
-use common::wire::health::Severity;
 use common::wire::health::events::{EventKind, EventNote};
+use common::wire::health::{PROBLEM_ITEMS_MAX, Severity};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Default)]
@@ -19,11 +20,25 @@ struct ProblemSet {
 }
 
 impl ProblemSet {
-    fn of(report: &Findings) -> ProblemSet {
+    /// The lack of servers is no event while the cluster has never had a chunk.
+    fn of(report: &Findings, state: &Metadata) -> ProblemSet {
+        let is_new = state.storage().next_chunk() <= ChunkHandle(1);
         let mut found = ProblemSet::default();
-        for problem in &report.problems {
+        for problem in report.problems.iter().filter(|problem| !is_new || !problem.code.is_of_installation())
+        {
             found.add(problem);
         }
+
+        let severity =
+            report.problems.iter().filter(|problem| problem.code.is_symptom_of(ProblemCode::HostDown));
+        found.add(&Finding {
+            code: ProblemCode::HostDown,
+            severity: severity.map(|problem| problem.severity).max().unwrap_or(Severity::Warning),
+            items: report.down_hosts.iter().take(PROBLEM_ITEMS_MAX).cloned().collect(),
+            count: report.down_hosts.len() as u64,
+            ms: 0,
+            remedy: String::new(),
+        });
 
         // Reports omit under-replicated chunks while their repair progresses, but the event log has them.
         let lacking = report.chunks.iter().filter(|(want, live, _)| live < want);
@@ -99,7 +114,7 @@ impl ProblemWatch {
 
     /// The events for the problems that begin or end with this report.
     pub fn on_report(&mut self, report: &Findings, state: &Metadata) -> Vec<EventNote> {
-        let now = ProblemSet::of(report);
+        let now = ProblemSet::of(report, state);
         let mut notes = vec![];
         if let Some(last) = &self.last_report {
             for (key, (severity, note)) in

@@ -7,7 +7,7 @@ use super::spread::{Crowding, Spread};
 use super::view::{Fit, REBALANCE_GAP_PPM, SIMILAR_USAGE_PPM, Store};
 use super::{BlockReason, ChunkPlanner, Step};
 use crate::ChunkStores;
-use crate::state::storage::placement::tie_breaker;
+use crate::state::storage::placement::{replicas_apart_from_promised, tie_breaker};
 use crate::state::storage::stores::fullness::FillLimit;
 use common::limits::{COPIES_FROM_STORE_MAX, COPIES_TO_STORE_MAX, MIN_REPLICAS};
 use common::{Code, Mutant, StoreId};
@@ -26,6 +26,8 @@ pub(super) enum Purpose {
     Repair,
     /// The chunk gets a replica that it has never had. Any store will do that does not become nearly full.
     Wish,
+    /// A deleted file gets a third or further replica back, if no other data needs the space.
+    Trash,
     /// The target may be outside the label, and reduce the racks, as long as the chunk still survives the
     /// loss of a rack.
     Drain,
@@ -40,9 +42,11 @@ pub(super) enum Purpose {
 /// Compares choices. The order of the fields is the policy, and the lowest rank wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct TargetRank {
+    is_drained: bool,
     is_outside_label: bool,
     crowding: CrowdingRank,
     is_suspected: bool,
+    is_promised: bool,
     fit: Fit,
     /// For the balance: how much emptier the target is.
     usage_gap: Reverse<u64>,
@@ -100,13 +104,22 @@ struct TargetSearch<'a> {
     best: Option<(TargetRank, StoreId, Option<StoreId>)>,
     /// Whether only the rule for racks has excluded some store.
     lacks_rack: bool,
+    /// Whether only a promised stop has excluded some store.
+    awaits_maintenance: bool,
+    is_trash: bool,
 }
 
 impl ChunkPlanner<'_> {
     pub(super) fn add_replica(self, salt: u64) -> Result<Step, BlockReason> {
         let has_lost_one = self.holders.replicas().len() < self.chunk.attained.of(self.chunk.replication);
-        let mut search =
-            TargetSearch::new(self, if has_lost_one { Purpose::Repair } else { Purpose::Wish }, salt);
+        let is_spare = self.holders.replicas().len() >= MIN_REPLICAS
+            && self.state.contents().is_only_in_trash(self.handle, self.chunk);
+        let purpose = match (is_spare, has_lost_one) {
+            (true, _) => Purpose::Trash,
+            (false, true) => Purpose::Repair,
+            (false, false) => Purpose::Wish,
+        };
+        let mut search = TargetSearch::new(self, purpose, salt);
         search.try_stores(None);
         search.step()
     }
@@ -149,6 +162,8 @@ impl<'a> TargetSearch<'a> {
             old_copies,
             best: None,
             lacks_rack: false,
+            awaits_maintenance: false,
+            is_trash: case.state.contents().is_only_in_trash(case.handle, case.chunk),
         }
     }
 
@@ -172,12 +187,30 @@ impl<'a> TargetSearch<'a> {
         };
         let taken: Vec<_> = case.members().filter(takes_server).map(|id| stores[id].server).collect();
 
+        // A stop was promised because each chunk had enough replicas without that server, and a move must keep that so.
+        let promised_left = case.holders.redundancy(|id| Some(id) != leaves && !stores[id].is_promised);
+        let needed = match self.purpose {
+            Purpose::Repair => 0,
+            Purpose::Spread => replicas_apart_from_promised(case.holders.full_redundancy()),
+            _ => MIN_REPLICAS.min(case.holders.full_redundancy()),
+        };
+        let adds_dependence = |to: &Store| {
+            to.is_promised
+                && promised_left < needed
+                && leaves.is_some_and(|id| stores[id].server != to.server)
+        };
+
         // Memoize: the outcome depends only on which server and rack a candidate shares with the chunk's
         // other stores.
         let mut outcomes = BTreeMap::new();
         for (id, store) in stores.all() {
             let fit = self.fit(id, store, leaves);
             if fit == Fit::No || taken.contains(&store.server) || case.holders.stores().contains(&id) {
+                continue;
+            }
+
+            if adds_dependence(store) {
+                self.awaits_maintenance = true;
                 continue;
             }
 
@@ -209,14 +242,23 @@ impl<'a> TargetSearch<'a> {
     /// Whether a store can take the replica or strip, whatever the other stores of the chunk are.
     fn fit(&self, id: StoreId, store: &Store, leaves: Option<StoreId>) -> Fit {
         let case = self.case;
-        if !store.is_in_service() || self.is_coded() && !store.supports_strips {
+        // A drain must not cost a replica. So a store that has lost one meanwhile may have it back, until it can move.
+        let takes_back = matches!(self.purpose, Purpose::Repair | Purpose::Trash)
+            && leaves.is_none()
+            && store.is_up
+            && self.old_copies.contains(&id);
+        if !store.is_in_service() && !takes_back || self.is_coded() && !store.supports_strips {
             return Fit::No;
         }
 
         let is_allowed = match self.purpose {
+            // An old copy is deleted only when its chunk is complete, so it is used like that of any other file.
+            Purpose::Trash if !self.old_copies.contains(&id) => {
+                return store.fit(self.bytes, FillLimit::Trash);
+            }
             // A store with an old copy mostly needs no more space, so it may count on its reserve. It may
             // need all the space, though: an aborted copy is an old copy, too.
-            Purpose::Repair => match store.fit(self.bytes, FillLimit::Ordinary) {
+            Purpose::Repair | Purpose::Trash => match store.fit(self.bytes, FillLimit::Ordinary) {
                 Fit::Perhaps if self.old_copies.contains(&id) => {
                     return store.fit(self.bytes, FillLimit::Reserve).min(Fit::Perhaps);
                 }
@@ -232,7 +274,9 @@ impl<'a> TargetSearch<'a> {
                     && !store.is_suspected
             }),
         };
-        if is_allowed { store.fit(self.bytes, FillLimit::Uncrowded) } else { Fit::No }
+        let is_optional_trash = self.is_trash && self.purpose != Purpose::Drain;
+        let limit = if is_optional_trash { FillLimit::Trash } else { FillLimit::Uncrowded };
+        if is_allowed { store.fit(self.bytes, limit) } else { Fit::No }
     }
 
     fn resulting_spread(&self, others: &[StoreId], target: StoreId) -> ResultingSpread {
@@ -249,7 +293,7 @@ impl<'a> TargetSearch<'a> {
     /// Whether the purpose allows a step that changes the spread in this way.
     fn is_spread_allowed(&self, before: Spread, after: Spread) -> bool {
         match self.purpose {
-            Purpose::Repair | Purpose::Wish => true,
+            Purpose::Repair | Purpose::Wish | Purpose::Trash => true,
             Purpose::Drain | Purpose::Label => {
                 after.fatal_rack_losses >= before.fatal_rack_losses.min(2)
                     || self.case.stores.racks_in_use(self.case.label) < 2
@@ -270,9 +314,11 @@ impl<'a> TargetSearch<'a> {
         let steps = |share: u64| share / SIMILAR_USAGE_PPM;
         let gap = from.map_or(0, |from| steps(from.ppm_without(0)) - steps(store.ppm_with(0)));
         TargetRank {
+            is_drained: store.is_drained,
             is_outside_label: !case.is_in_label(id),
             crowding: outcome.crowding,
             is_suspected: store.is_suspected,
+            is_promised: store.is_promised,
             fit: Fit::Yes,
             usage_gap: Reverse(gap),
             replaces_primary: has_replicas && leaves == Some(case.chunk.primary),
@@ -301,7 +347,9 @@ impl<'a> TargetSearch<'a> {
             return Err(match self.purpose {
                 Purpose::Repair if self.is_coded() => BlockReason::NoServerForStrip,
                 Purpose::Wish if case.has_spare_server() => BlockReason::NoSpaceForWish,
-                Purpose::Repair | Purpose::Wish => BlockReason::Refused(Code::NoServers),
+                Purpose::Trash if case.has_spare_server() => BlockReason::NoSpace,
+                Purpose::Repair | Purpose::Wish | Purpose::Trash => BlockReason::Refused(Code::NoServers),
+                _ if self.awaits_maintenance => BlockReason::TargetInMaintenance,
                 _ if self.lacks_rack => BlockReason::NoRack,
                 Purpose::Label => BlockReason::NoSpaceInLabel,
                 _ => BlockReason::NoSpace,
@@ -348,7 +396,13 @@ impl<'a> CandidateStores<'a> {
         let strip_capable = case.stores.all().filter(is_able).map(|(id, store)| (id, store, fit(store)));
         let mut stores: Vec<_> = strip_capable.filter(|(.., fit)| *fit != Fit::No).collect();
         stores.sort_by_key(|(id, store, fit)| {
-            (store.is_suspected, *fit, case.stores.is_above_average(store), tie_breaker(salt, *id))
+            (
+                store.is_suspected,
+                store.is_promised,
+                *fit,
+                case.stores.is_above_average(store),
+                tie_breaker(salt, *id),
+            )
         });
         CandidateStores(stores)
     }

@@ -50,6 +50,8 @@ pub struct Store {
     pub(super) is_up: bool,
     pub(super) is_suspected: bool,
     pub(super) is_drained: bool,
+    /// Whether the store's server is in maintenance, and so may stop at any moment.
+    pub(super) is_promised: bool,
     pub(super) is_lost: bool,
     /// As in `KnownStores`.
     pub(super) is_dead: bool,
@@ -81,6 +83,7 @@ static FORGOTTEN_STORE: Store = Store {
     is_up: false,
     is_suspected: false,
     is_drained: false,
+    is_promised: false,
     is_lost: true,
     is_dead: true,
     is_long_dead: true,
@@ -213,6 +216,7 @@ impl StoreView {
                 is_up,
                 is_suspected: record.suspected,
                 is_drained: storage.stores().is_drained(id),
+                is_promised: storage.stores().is_in_maintenance(id, state.clock_ns()),
                 is_lost,
                 // A store that counted as dead may have registered since.
                 is_dead: is_lost || !is_up && known.dead.contains(&id),

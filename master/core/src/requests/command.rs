@@ -73,7 +73,8 @@ pub enum Command {
     EndRepair { handle: ChunkHandle, attempt: u64 },
     /// A store has copied a chunk completely, and becomes a replica.
     Join { handle: ChunkHandle, epoch: Epoch, replica: StoreId, attempt: u64 },
-    /// A replica does not match its checksums. It is removed, and its store deletes it.
+    /// Removes a replica, which its store then deletes: it does not match its checksums, or belongs to a deleted file
+    /// and takes the last space of its store.
     Condemn { handle: ChunkHandle, epoch: Epoch, store: StoreId },
     /// Deletes what has expired, in bounded steps.
     Expire {

@@ -55,9 +55,10 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         | MasterRequest::ChangedByOthers { .. } => for_readers(State),
         MasterRequest::Accounts { .. } => for_readers(Process),
         MasterRequest::Cache(_) => for_readers(LongPoll),
-        MasterRequest::HealthReport | MasterRequest::Time | MasterRequest::Activity(_) => {
-            for_readers(Process)
-        }
+        MasterRequest::HealthReport
+        | MasterRequest::Incidents
+        | MasterRequest::Time
+        | MasterRequest::Activity(_) => for_readers(Process),
         MasterRequest::Events(_) => for_readers(Process).requires(Feature::Events),
         MasterRequest::Mirrors => for_readers(Process).requires(Feature::Mirrors),
         MasterRequest::RoomToRollBack { .. } => Description::new(Need::Write, State),
@@ -126,6 +127,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         | MasterRequest::Remaining { .. }
         | MasterRequest::Scrubs
         | MasterRequest::BackupStatus
+        | MasterRequest::WhatIf(_)
         | MasterRequest::Minutes
         | MasterRequest::Trends
         | MasterRequest::FiguresOf { .. }

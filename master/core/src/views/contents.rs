@@ -16,11 +16,8 @@ use crate::tree::inode::{FilePart, Inode};
 use crate::{Answer, Body, Chunk, History, Namespace, Step, Storage, Trees};
 use common::limits::LAYOUT_PAGE_MAX;
 use common::wire::ChunkConfig;
-use common::wire::client_master::{
-    Attr, ChunkInfo, ChunkReport, LOSS_ITEMS_MAX, Loss, LossItem, MasterReply, Remaining,
-};
+use common::wire::client_master::{Attr, ChunkInfo, ChunkReport, MasterReply};
 use common::{ChunkHandle, Code, Epoch, FileId, Refusal, StoreId};
-use std::collections::BTreeSet;
 
 /// Reads files together with their chunks and stores.
 #[derive(Clone, Copy)]
@@ -142,53 +139,6 @@ impl<'s> Contents<'s> {
             handle => self.storage.config(handle)?,
         };
         Ok(ChunkInfo { index: index as u32, length: part.length, config, start })
-    }
-
-    /// The effect of declaring a store lost, before or after that: how many of its chunks have other live
-    /// replicas.
-    pub fn impact_of_losing(self, store: StoreId) -> Answer<Remaining> {
-        let known = self.storage.stores().find(store)?;
-        let mut loss = Loss { up: known.session().is_some(), ..Loss::default() };
-        let mut unreadable = 0;
-        let mut down = BTreeSet::new();
-
-        for (of, chunks) in self.storage.chunks().index().counts() {
-            let holders = self.storage.chunks().holders_of(of);
-            let members = holders.stores();
-            if !members.contains(&store) {
-                continue;
-            }
-            loss.chunks += chunks;
-
-            let others =
-                members.iter().copied().filter(|m| *m != store && !self.storage.is_declared_lost(*m));
-            let (live, away): (Vec<StoreId>, Vec<StoreId>) =
-                others.partition(|m| self.storage.stores().is_up(*m));
-            match holders.redundancy(|m| live.contains(&m)) {
-                0 if holders.redundancy(|m| live.contains(&m) || away.contains(&m)) > 0 => {
-                    unreadable += chunks
-                }
-                0 => {
-                    loss.lost += chunks;
-                    let item = |handle| {
-                        let chunk = &self.storage.chunks()[&handle];
-                        LossItem {
-                            handle,
-                            path: self.namespace.tree().path_of(chunk.file),
-                            length: chunk.length,
-                        }
-                    };
-                    let lost = self.storage.chunks().index().chunks_after(of, ChunkHandle::HOLE);
-                    loss.items.extend(lost.take(LOSS_ITEMS_MAX - loss.items.len()).map(item));
-                }
-                1 => loss.single += chunks,
-                _ => {}
-            }
-            down.extend(away);
-        }
-
-        common::cold::sort_by_key(&mut loss.items, |item| item.handle);
-        Ok(Remaining { loss, unreadable, down: down.into_iter().collect() })
     }
 
     /// The present state of the last chunk of a file that is open, or was when a snapshot was taken.

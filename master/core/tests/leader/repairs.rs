@@ -257,3 +257,19 @@ fn the_copies_of_one_round_count_in_a_large_cluster() {
     assert_eq!(sources[1..], [common::limits::COPIES_FROM_STORE_MAX; 2]);
     assert!(targets.len() >= 10, "the copies go to {targets:?}");
 }
+
+#[test]
+fn a_drain_moves_no_last_replica_to_a_server_whose_stop_was_promised() {
+    let mut cluster = Cluster::new(2);
+    let mut repairs = Repairs::default();
+    let policy = Policy { replication: Some(1), ..Policy::default() };
+    cluster.mutate(Mutation::SetPolicy { path: "/".into(), policy });
+    let own = cluster.chunk("/f").primary;
+    let server = common::ServerId(3 - own.0);
+    cluster.mutate(Mutation::Maintain { server, ms: 60_000 });
+    cluster.mutate(Mutation::DrainStore { store: own, on: true });
+    assert_eq!(round(&mut cluster, &mut repairs, 0), []);
+    assert!(why(&cluster, &mut repairs, 0).contains("in maintenance"));
+    cluster.mutate(Mutation::Maintain { server, ms: 0 });
+    assert!(matches!(round(&mut cluster, &mut repairs, 2000)[..], [Command::Copy { .. }]));
+}

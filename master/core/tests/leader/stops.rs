@@ -1,16 +1,38 @@
 //! Whether the cluster can spare a master or chunkserver.
 
 use crate::cluster::Cluster;
-use common::wire::client_master::{MasterReply, Mutation, Policy};
+use common::wire::chunk_master::Register;
+use common::wire::client_master::{ExpectedKind, MasterReply, Mutation, Policy};
 use common::wire::health::stops::StopCost::{Avoidable, Nothing, Unavoidable};
 use common::wire::health::stops::StopVerdict;
 use common::{Principal, ServerId, StoreId};
-use master_core::Command;
-use master_core::leader::StopCheck;
+use master_core::leader::{Majority, Outlook, UnreachableStore};
 use master_core::members::{Member, Members};
+use master_core::{Answer, Command, LeaderView, MasterView};
 
-/// Each letter is a master: live, behind, stuck, down, or one without a vote.
-fn stops(cluster: &Cluster, masters: &str) -> StopCheck {
+/// A cluster with its masters.
+struct Stops<'a> {
+    cluster: &'a Cluster,
+    members: Members,
+    view: LeaderView,
+}
+
+impl Stops<'_> {
+    fn verdict(&self, who: Principal) -> Answer<StopVerdict> {
+        Outlook::new(&self.cluster.state, &self.view).stop_verdict(&self.members, who)
+    }
+
+    fn all_verdicts(&self) -> Answer<Vec<StopVerdict>> {
+        Outlook::new(&self.cluster.state, &self.view).promised_stops(&self.members)
+    }
+
+    fn may_remove(&self, id: u64, force: bool) -> Result<(), String> {
+        Majority::new(self.cluster.state.storage().stores(), &self.view).may_remove(id, force)
+    }
+}
+
+/// Each letter is a master: live, behind, stuck, down, full, with another state (`x`), or one without a vote.
+fn stops<'a>(cluster: &'a Cluster, masters: &str) -> Stops<'a> {
     let member = |letter| Member {
         addr: String::new(),
         votes: letter != 'n',
@@ -19,10 +41,23 @@ fn stops(cluster: &Cluster, masters: &str) -> StopCheck {
         is_running: letter != 'd',
         behind_ms: (letter == 's').then_some(6000),
     };
-    let masters = Members { leader: 1, all: (1..).zip(masters.chars().map(member)).collect() };
-    let live =
-        cluster.state.storage().all_stores().filter(|(_, store)| store.session().is_some()).map(|(id, _)| id);
-    StopCheck::new(cluster.state.clone(), live.collect(), masters, cluster.state.clock_ns())
+    let seen = |letter| MasterView {
+        is_catching_up: !member(letter).has_caught_up(),
+        disk_full_ms: (letter == 'f').then_some(0),
+        diverged_ms: (letter == 'x').then_some(0),
+        ..MasterView::default()
+    };
+    let voters = (1..).zip(masters.chars()).filter(|(_, letter)| *letter != 'n');
+    let view = LeaderView {
+        now_ns: cluster.state.clock_ns(),
+        masters: voters.map(|(id, letter)| (id, seen(letter))).collect(),
+        ..LeaderView::default()
+    };
+    Stops {
+        cluster,
+        members: Members { leader: 1, all: (1..).zip(masters.chars().map(member)).collect() },
+        view,
+    }
 }
 
 fn server(cluster: &Cluster, store: StoreId) -> ServerId {
@@ -53,6 +88,10 @@ fn a_master_can_be_spared_if_the_others_are_a_majority() {
         ("dll", Nothing),
         ("llldl", Nothing),
         ("nld", Nothing),
+        ("fll", Nothing),
+        ("fff", Nothing),
+        ("llf", Avoidable),
+        ("llx", Avoidable),
         ("lld", Avoidable),
         ("llb", Avoidable),
         ("lls", Avoidable),
@@ -65,7 +104,7 @@ fn a_master_can_be_spared_if_the_others_are_a_majority() {
     }
     cluster.mutate(Mutation::MaintainMaster { id: 3, ms: 60_000 });
     let refused = stops(&cluster, "lll").verdict(Principal::Master(1)).unwrap();
-    assert!(refused.cost == Avoidable && refused.why.contains("m3 is down"), "{refused:?}");
+    assert!(refused.cost == Avoidable && refused.why.contains("m3 is in maintenance"), "{refused:?}");
     let [announced] = &stops(&cluster, "lll").all_verdicts().unwrap()[..] else { panic!() };
     assert_eq!(
         (announced.who, announced.maintenance_ms, announced.cost),
@@ -95,7 +134,7 @@ fn a_chunkserver_waits_for_the_others_and_for_repairs() {
     cluster.mutate(Mutation::Maintain { server: other, ms: 60_000 });
     let refused = verdict(&cluster, first);
     assert_eq!((refused.cost, refused.chunks, refused.chunks_at_risk), (Avoidable, 1, 1));
-    assert!(refused.why.contains(&format!("{other} is down")), "{refused:?}");
+    assert!(refused.why.contains(&format!("{other} is in maintenance")), "{refused:?}");
     assert_eq!(verdict(&cluster, second).cost, Nothing);
 
     cluster.mutate(Mutation::Maintain { server: other, ms: 0 });
@@ -150,4 +189,88 @@ fn no_chunkserver_waits_for_a_repair_that_has_no_space() {
     let capacity = cluster.state.storage().store(full).unwrap().register.capacity;
     cluster.apply(Command::Usage { stores: vec![(full, capacity, capacity)] });
     assert_eq!(verdict(&cluster, config.primary).cost, Unavoidable);
+}
+
+#[test]
+fn a_master_is_removed_only_if_the_rest_can_keep_the_promised_stops() {
+    let mut cluster = Cluster::new(1);
+    assert_eq!(stops(&cluster, "lll").may_remove(2, false), Ok(()));
+    for masters in ["lld", "lls"] {
+        let said = stops(&cluster, masters).may_remove(2, false).unwrap_err();
+        assert!(said.contains("only 1 of 2") && said.contains("m3 is down"), "{said}");
+        assert_eq!(stops(&cluster, masters).may_remove(2, true), Ok(()));
+        assert_eq!(stops(&cluster, masters).may_remove(3, false), Ok(()));
+    }
+    assert_eq!(stops(&cluster, "lldn").may_remove(4, false), Ok(()), "it does not vote");
+    assert!(stops(&cluster, "l").may_remove(1, true).unwrap_err().contains("the only one that votes"));
+
+    cluster.mutate(Mutation::MaintainMaster { id: 2, ms: 60_000 });
+    assert!(stops(&cluster, "lll").may_remove(3, false).unwrap_err().contains("m2 is in maintenance"));
+    assert_eq!(stops(&cluster, "lll").may_remove(2, false), Ok(()));
+}
+
+#[test]
+fn no_stop_relies_on_a_replica_that_health_doubts() {
+    let mut cluster = Cluster::new(4);
+    let config = cluster.chunk("/f");
+    let [first, second, _] = config.members[..] else { panic!() };
+    let why = |change: &dyn Fn(&mut LeaderView)| {
+        let mut stops = stops(&cluster, "l");
+        change(&mut stops.view);
+        let verdict = stops.verdict(Principal::Server(server(&cluster, first))).unwrap();
+        assert_eq!((verdict.cost, verdict.chunks_at_risk), (Avoidable, 1));
+        verdict.why
+    };
+    let unreachable = UnreachableStore { store: second, clients: vec![], refused_moves: 0, age_ms: 0 };
+    assert!(why(&|view| view.unreachable_stores.push(unreachable.clone())).contains("cannot be reached"));
+    assert!(why(&|view| _ = view.suspected_ms.insert(second, 60_000)).contains("is suspected"));
+    assert!(
+        why(&|view| _ = view.still_corrupt.insert((second, config.handle), 0)).contains("damaged copies")
+    );
+}
+
+#[test]
+fn new_chunks_do_not_depend_on_servers_whose_stops_were_promised() {
+    let mut cluster = Cluster::new(4);
+    let promised = [StoreId(1), StoreId(2)];
+    for store in promised {
+        assert_eq!(verdict(&cluster, store).cost, Nothing);
+        cluster.mutate(Mutation::Maintain { server: server(&cluster, store), ms: 60_000 });
+    }
+    for n in 0..20 {
+        let members = cluster.chunk(&format!("/{n}")).members;
+        assert_eq!((members.len(), members.iter().filter(|id| promised.contains(id)).count()), (3, 1));
+    }
+}
+
+#[test]
+fn the_verdict_on_a_chunkserver_does_not_depend_on_the_masters() {
+    let mut cluster = with_replication(3, 2);
+    let who = Principal::Server(ServerId(cluster.chunk("/f").primary.0));
+    assert_eq!(stops(&cluster, "ldd").verdict(who).unwrap().cost, Unavoidable);
+}
+
+#[test]
+fn deleted_files_that_have_given_up_a_replica_forbid_no_stop() {
+    let mut cluster = Cluster::new(3);
+    let config = cluster.chunk("/f");
+    let full = *config.members.iter().find(|id| **id != config.primary).unwrap();
+    cluster.apply(Command::Condemn { handle: config.handle, epoch: config.epoch, store: full });
+    cluster.apply(Command::Usage { stores: vec![(full, 1 << 40, (1 << 40) / 100 * 92)] });
+    assert_eq!(verdict(&cluster, config.primary).chunks_at_risk, 1);
+    cluster.mutate(Mutation::Unlink { path: "/f".into(), recursive: false, only: ExpectedKind::Anything });
+    assert_eq!(verdict(&cluster, config.primary).cost, Nothing);
+}
+
+#[test]
+fn a_maintenance_costs_new_chunks_no_rack() {
+    for replication in [2, 3] {
+        let mut cluster = with_replication(4, replication);
+        for store in [2, 3].map(StoreId) {
+            let known = cluster.state.storage().store(store).unwrap().register.clone();
+            cluster.apply(Command::Register(Register { rack: "r1".into(), ..known }));
+        }
+        cluster.mutate(Mutation::Maintain { server: ServerId(4), ms: 60_000 });
+        assert!((0..10).all(|n| cluster.chunk(&format!("/{n}")).members.contains(&StoreId(4))));
+    }
 }

@@ -1,6 +1,7 @@
 //! Counts of live replicas, and spreading replicas over racks.
 
 mod backups;
+mod incidents;
 mod next_failure;
 mod problems;
 mod quotas;
@@ -78,7 +79,8 @@ fn only_live_stores_remain_when_one_is_declared_lost() {
     d.servers(&["r1", "r2", "r3"], |_| 0);
     d.mutate(create("/f", true));
     let without = |d: &Driver| {
-        let remaining = d.state.contents().impact_of_losing(StoreId(2)).unwrap();
+        let remaining =
+            master_core::leader::Outlook::of_leases(&d.state).remaining_without(StoreId(2)).unwrap();
         (remaining.loss.single, remaining.unreadable, remaining.loss.lost, remaining.down)
     };
     assert_eq!(without(&d), (0, 0, 0, vec![]));
@@ -105,7 +107,8 @@ fn the_fullest_racks_and_the_quota_limit_the_free_space() {
     assert_eq!((space.total, space.free), (95 * GIB, 95 * GIB));
     // Two racks have much space, but there is none for a third replica.
     d.apply(usage([95 * GIB, 0, 10 * GIB]));
-    assert_eq!(d.state.contents().space_at(b"/").unwrap().free, 0);
+    assert_eq!(d.state.contents().space_at(b"/").unwrap().free, 85 * GIB);
+    assert_eq!(HealthCheck::new(&d.state).report(&Default::default()).usable_free, 0);
     d.apply(usage([0, 0, 0]));
     d.mutate(Mutation::Mkdir { path: b"/q".into(), parents: true, mode: 0o755, owner: Default::default() });
     d.mutate(Mutation::SetQuota { path: b"/q".into(), quota: Quota { entries: None, bytes: Some(5 * GIB) } });

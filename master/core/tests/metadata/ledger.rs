@@ -123,7 +123,7 @@ impl Cluster {
 
     /// Lets a store have this many bytes more than it should.
     fn crowd(&mut self, store: StoreId, excess: u64) {
-        let used = CAPACITY / 1000 * master_core::CROWDED_PER_MILLE + excess;
+        let used = CAPACITY / 1000 * master_core::TRASH_PER_MILLE + excess;
         self.d.apply(Command::Usage { stores: vec![(store, CAPACITY, used)] });
     }
 

@@ -3,10 +3,16 @@
 use common::frozen_text::ProblemEnd;
 use common::problem::ProblemCode;
 use common::wire::health::Severity;
-use common::wire::health::events::{Event, EventKind, EventNote};
+use common::wire::health::events::{Event, EventKind, EventNote, TRASH_RECLAIMED_EVENT};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const MINUTE_NS: i64 = 60_000_000_000;
+/// The events of one failure begin within this time of each other.
+const SAME_FAILURE_NS: i64 = MINUTE_NS / 2;
+/// The problems that have effects, each before those that can be its effect.
+const CAUSES: [ProblemCode; 3] = [ProblemCode::HostDown, ProblemCode::DiskFailed, ProblemCode::StoreDown];
+/// Only this many of the latest causes are compared with the other episodes.
+const CAUSES_MAX: usize = 200;
 
 /// How an episode has ended. Times are in nanoseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,8 +39,25 @@ impl Episode {
     pub fn severity(&self) -> Option<Severity> {
         match self.note.kind {
             EventKind::ProblemBegan(severity) => Some(severity),
+            _ if self.note.code == TRASH_RECLAIMED_EVENT => Some(Severity::Warning),
             // An outage of the masters can only be recorded afterwards, as a single event.
             _ => (self.note.problem_code() == Some(ProblemCode::NoMajority)).then_some(Severity::Critical),
+        }
+    }
+
+    /// Whether this episode is part of the failure with which `cause` began.
+    fn follows_from(&self, cause: &Episode) -> bool {
+        let Some((code, of_cause)) = self.note.problem_code().zip(cause.note.problem_code()) else {
+            return false;
+        };
+        let is_simultaneous = self.began_ns.abs_diff(cause.began_ns) <= SAME_FAILURE_NS as u64;
+        match of_cause {
+            _ if code == of_cause => false,
+            _ if code.follows_loss_of_store() => {
+                is_simultaneous || self.began_ns > cause.began_ns && cause.reaches(self.began_ns)
+            }
+            ProblemCode::HostDown => is_simultaneous && code.is_symptom_of(of_cause),
+            _ => is_simultaneous && code.is_symptom_of(of_cause) && self.note.object == cause.note.object,
         }
     }
 
@@ -84,16 +107,27 @@ pub struct Incident<'a> {
     /// The most serious episode; among equals, the latest.
     pub worst: &'a Episode,
     pub count: u64,
+    /// The codes of the problems that these episodes have caused.
+    pub effects: BTreeSet<&'a str>,
 }
 
 /// The incidents since a time. A problem that recurs cannot displace the others. A quota that was full does
-/// not also count as nearly full.
+/// not also count as nearly full, and the effects of a failure are no incidents of their own.
 pub fn incidents(episodes: &[Episode], since_ns: i64) -> Vec<Incident<'_>> {
     let recent =
         || episodes.iter().filter(move |episode| episode.severity().is_some() && episode.reaches(since_ns));
     let full = recent().filter(|episode| episode.note.problem_code() == Some(ProblemCode::QuotaFull));
     let full: BTreeSet<&str> = full.map(|episode| episode.note.object.as_str()).collect();
 
+    let rank_of =
+        |episode: &Episode| CAUSES.iter().position(|code| episode.note.problem_code() == Some(*code));
+    let mut causes =
+        Vec::from_iter(recent().rev().filter(|episode| rank_of(episode).is_some()).take(CAUSES_MAX));
+    common::cold::sort_by_key(&mut causes, |episode| rank_of(episode));
+    let all_causes = causes.clone();
+    causes.retain(|episode| !all_causes.iter().any(|cause| episode.follows_from(cause)));
+
+    let mut effects = BTreeMap::<&str, BTreeSet<&str>>::new();
     let mut by_code = BTreeMap::<&str, Incident>::new();
     for episode in recent() {
         if episode.note.problem_code() == Some(ProblemCode::QuotaLow)
@@ -101,14 +135,21 @@ pub fn incidents(episodes: &[Episode], since_ns: i64) -> Vec<Incident<'_>> {
         {
             continue;
         }
-        let incident = by_code.entry(&episode.note.code).or_insert(Incident { worst: episode, count: 0 });
+        if let Some(cause) = causes.iter().find(|cause| episode.follows_from(cause)) {
+            effects.entry(&cause.note.code).or_default().insert(&episode.note.code);
+            continue;
+        }
+        let new = Incident { worst: episode, count: 0, effects: BTreeSet::new() };
+        let incident = by_code.entry(&episode.note.code).or_insert(new);
         incident.count += 1;
         if episode.severity() >= incident.worst.severity() {
             incident.worst = episode;
         }
     }
 
-    by_code.into_values().collect()
+    let with_effects =
+        |(code, incident)| Incident { effects: effects.remove(code).unwrap_or_default(), ..incident };
+    by_code.into_iter().map(with_effects).collect()
 }
 
 #[cfg(test)]
@@ -146,6 +187,31 @@ mod tests {
         let found = incidents(&episodes, 0);
         let counts: Vec<_> = found.iter().map(|one| (one.worst.note.code.as_str(), one.count)).collect();
         assert_eq!(counts, [("NO_MAJORITY", 1), ("STORE_DOWN", 300)]);
+    }
+
+    #[test]
+    fn a_failure_is_one_incident_with_its_effects() {
+        let ended = |at, code| event(at, EventKind::ProblemEnded, code);
+        let mut events = Vec::from(
+            ["STORE_DOWN", "MASTER_DOWN", "HOST_DOWN", "REPLICAS_MISSING"]
+                .map(|code| event(1, WARNING, code)),
+        );
+        events.extend(["STORE_DOWN", "HOST_DOWN", "REPLICAS_MISSING"].map(|code| ended(MINUTE_NS, code)));
+        events.extend(["CORRUPTION", "DISK_FAILED"].map(|code| event(5 * MINUTE_NS, WARNING, code)));
+        events.push(event(9 * MINUTE_NS, WARNING, "SPACE_LOW"));
+        events.push(event(9 * MINUTE_NS, EventKind::Cluster, TRASH_RECLAIMED_EVENT));
+        let episodes = episodes_of(&events);
+        let text = |one: &Incident| {
+            format!("{}: {}", one.worst.note.code, Vec::from_iter(one.effects.clone()).join(" "))
+        };
+        assert_eq!(
+            Vec::from_iter(incidents(&episodes, 0).iter().map(text)),
+            [
+                "DISK_FAILED: CORRUPTION SPACE_LOW",
+                "HOST_DOWN: MASTER_DOWN REPLICAS_MISSING STORE_DOWN",
+                "TRASH_RECLAIMED: "
+            ]
+        );
     }
 
     #[test]

@@ -51,6 +51,9 @@ fn incident_card(found: &ClusterReport, incident: &Incident) -> Markup {
         article class=(row_class(worst)) {
             h3 { a href=(link) { (title_of(&worst.note.code)) } }
             p.item { (worst.note.text) }
+            @if !incident.effects.is_empty() {
+                p { "Effects: " (Vec::from_iter(incident.effects.iter().map(|code| title_of(code).to_lowercase())).join(", ")) }
+            }
             p.note {
                 @if worst.outcome == Outcome::Moment { "ended at " }
                 (local_time(worst.began_ns))

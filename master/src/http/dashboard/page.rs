@@ -1,20 +1,17 @@
 //! Renders the overview, and the frame of all pages that show the leader's report. `maud` escapes all strings.
 
-use super::frame::{Tab, class_of, document, names_hidden_section, usage_bar};
+use super::frame::{Tab, document, names_hidden_section, usage_bar};
 use super::query::Query;
 use super::view::{ClusterReport, NoReport, Safety, View, safety, title_of};
-use super::{charts, clients, events, files, servers};
+use super::{charts, clients, events, files, outlook, problems, servers};
 use crate::http::html::text::{age, bytes, counted, number, with_commas};
 use crate::http::html::with_code_spans;
 use common::load::Load;
 use common::wire::client_master::RepairItem;
 use common::wire::erasure::ErasureReport;
-use common::wire::health::{Problem, Severity};
+use common::wire::health::Severity;
 use common::wire::space::Accounts;
 use maud::{Markup, html};
-
-/// A problem is marked as new for this time, in milliseconds.
-const NEW_PROBLEM_MS: u64 = 60_000;
 
 /// A page about the leader's report, or about the lack of a leader. The parts that `content` makes should
 /// always have the same order and number, so that the browser replaces only those that have changed.
@@ -48,9 +45,10 @@ pub fn overview(found: &ClusterReport, query: Query) -> Markup {
     html! {
         (safety_section(found))
         (tiles(found))
-        (problems_section(&found.health.problems, found.stores.iter().any(|store| found.state_of(store).1)))
+        (problems::section(found))
         @if found.restricted.is_some() { (events::last_day_section(found)) } @else { (names_hidden_section()) }
         (servers::servers_section(found))
+        (outlook::worst_section(found))
         (charts::history_section(found, query))
         div.halves {
             (space_section(found))
@@ -110,7 +108,7 @@ fn leaderless_page(unknown: &NoReport) -> Markup {
             p { "Nothing can be read or changed until the masters have a leader again. Stored data stays on the disks." }
             @if unknown.problem.is_none() { p { (unknown.why) } }
         }
-        @if let Some(problem) = &unknown.problem { (problems_section(std::slice::from_ref(problem), false)) }
+        @if let Some(problem) = &unknown.problem { (problems::sole_section(problem)) }
     }
 }
 
@@ -175,36 +173,6 @@ fn replica_matrix(chunks: &[(u8, u8, u64)]) -> Markup {
                         };
                         td class={ "number " (class) } { (with_commas(chunks)) }
                     }
-                }
-            }
-        }
-    }
-}
-
-/// `has_unhealthy_store` tells whether a store is down or suspected, which may pass by itself.
-fn problems_section(problems: &[Problem], has_unhealthy_store: bool) -> Markup {
-    html! {
-        section {
-            h2 { "Problems now" }
-            @if problems.is_empty() {
-                p {
-                    @if has_unhealthy_store { "None yet. A server that stays slow for a minute is reported here." }
-                    @else { "None. Nothing needs your attention." }
-                }
-            }
-            @for problem in problems {
-                article class=(class_of(problem.severity)) {
-                    h3 { (title_of(&problem.code)) }
-                    p.note { (problem.severity.text()) " " (problem.code) " for " (age(problem.ms)) @if problem.ms < NEW_PROBLEM_MS { " (new)" } }
-                    @if problem.items.is_empty() { p { "Affected: " (with_commas(problem.count)) } }
-                    @else {
-                        ul {
-                            @for item in &problem.items { li.item { (item) } }
-                            @let more = problem.count.saturating_sub(problem.items.len() as u64);
-                            @if more > 0 { li { "and " (with_commas(more)) " more" } }
-                        }
-                    }
-                    p { b { "What to do: " } (with_code_spans(&problem.remedy)) }
                 }
             }
         }
@@ -323,8 +291,8 @@ mod tests {
     use super::*;
     use common::wire::StoreInfo;
     use common::wire::figures::trends::{BusyClient, MinuteTrend};
-    use common::wire::health::HealthReport;
     use common::wire::health::events::{Event, EventKind, EventNote};
+    use common::wire::health::{HealthReport, Problem};
     use common::{ServerId, StoreId};
 
     const EVIL: &str = "<script>alert(1)</script>";

@@ -182,6 +182,7 @@ pub fn servers_page(found: &ClusterReport, query: Query) -> Markup {
             (servers_table(found, &servers, SERVER_ROWS_MAX))
             (tiers(found))
         }
+        (super::outlook::full_section(found))
     }
 }
 

@@ -14,7 +14,9 @@ use common::wire::client_master::{
 };
 use common::wire::erasure::ErasureReport;
 use common::wire::figures::{FIGURES_MS, StoreHistory};
+use common::wire::health::IncidentReport;
 use common::wire::health::events::{EVENTS_MAX, Event, EventQuery};
+use common::wire::health::outlook::Impact;
 use common::wire::space::SizedEntry;
 use common::{ChunkHandle, Code, FileId, Refusal, ServerId, StoreId, no_leader};
 use common_net::{Masters, Wait};
@@ -39,6 +41,8 @@ const EVENTS_TTL: Duration = Duration::from_secs(60);
 const LISTED_QUOTAS_MAX: usize = 100_000;
 /// How long the list of servers in drain or maintenance is cached. The query counts their chunks.
 const ADMIN_STATES_TTL: Duration = Duration::from_secs(10);
+/// How long the outlook is cached. The query examines all replica sets.
+const IMPACTS_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of entries or chunks on a page.
 const PAGE_ROWS_MAX: u32 = 1000;
 const _: () = assert!(PAGE_ROWS_MAX <= LIST_PAGE_MAX && PAGE_ROWS_MAX <= LAYOUT_PAGE_MAX);
@@ -50,6 +54,8 @@ struct ReplyCache {
     events: KnownEvents,
     store_histories: Cached<Vec<StoreHistory>>,
     largest_entries: Cached<Vec<SizedEntry>>,
+    /// The outlook, with the number of stores that were down plus that of problems.
+    impacts: Cached<(usize, Arc<Vec<Impact>>)>,
     admin_states: Cached<BTreeMap<AdminSubject, AdminState>>,
 }
 
@@ -166,8 +172,13 @@ impl DataSource {
 
     async fn fetch_report(&self, last: &mut ReplyCache, now_ns: i64) -> Result<ClusterReport, String> {
         // Without a leader, this is the only request that waits for one.
-        let MasterReply::HealthReport(health) = self.query(MasterRequest::HealthReport).await? else {
-            return unexpected();
+        let IncidentReport { health, incidents } = match self.query_if_known(MasterRequest::Incidents).await?
+        {
+            Some(MasterReply::Incidents(report)) => report,
+            _ => match self.query(MasterRequest::HealthReport).await? {
+                MasterReply::HealthReport(health) => IncidentReport { health, incidents: vec![] },
+                _ => return unexpected(),
+            },
         };
         let (status, stores, repairs) = tokio::try_join!(
             self.query(MasterRequest::Status),
@@ -216,6 +227,18 @@ impl DataSource {
             _ => None,
         };
 
+        // An outlook from before a failure would contradict the problems beside it.
+        let failures = stores.iter().filter(|store| !store.up).count() + health.problems.len();
+        let impacts = match last.impacts.get().filter(|(known, _)| *known == failures) {
+            Some((_, impacts)) => impacts,
+            None => match self.part("the outlook", MasterRequest::WhatIf(None), &mut gaps).await {
+                Some(MasterReply::WhatIf(impacts)) => {
+                    last.impacts.put((failures, impacts.into()), IMPACTS_TTL).1
+                }
+                _ => Arc::default(),
+            },
+        };
+
         let largest_entries = match last.largest_entries.get() {
             Some(largest) => largest,
             None => last
@@ -234,6 +257,8 @@ impl DataSource {
             leader: status.leader,
             masters: status.masters,
             health,
+            incidents,
+            impacts,
             stores,
             now_ns,
             gaps,

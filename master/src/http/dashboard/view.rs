@@ -14,7 +14,9 @@ use common::wire::erasure::ErasureReport;
 use common::wire::figures::clients::ClientLoad;
 use common::wire::figures::trends::MinuteTrend;
 use common::wire::figures::{FIGURES_MS, MINUTES_PER_DAY, MinuteLoad, StoreHistory};
-use common::wire::health::{HealthReport, Problem, Severity};
+use common::wire::health::events::TRASH_RECLAIMED_EVENT;
+use common::wire::health::outlook::{Impact, PartKind};
+use common::wire::health::{HealthReport, Incident, Problem, Severity};
 use common::wire::space::{Accounts, SizedEntry};
 use common::{ChunkHandle, ErasureCode, Principal, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,6 +71,10 @@ pub struct ClusterReport {
     pub masters: Vec<(u64, String, bool)>,
     /// The problems, and the number of chunks by wanted and live replicas.
     pub health: HealthReport,
+    /// The failures that cause some of the problems.
+    pub incidents: Vec<Incident>,
+    /// What the loss of each disk, host and rack would mean.
+    pub impacts: Arc<Vec<Impact>>,
     /// The stores that are not declared lost.
     pub stores: Vec<StoreInfo>,
     pub details: BTreeMap<StoreId, StoreDetails>,
@@ -113,6 +119,9 @@ impl View {
             found.restricted = None;
             found.trends.iter_mut().for_each(|(_, trend)| trend.clients.clear());
             found.details.values_mut().for_each(|details| details.dir.clear());
+            for disk in Arc::make_mut(&mut found.impacts).iter_mut().filter(|it| it.kind == PartKind::Disk) {
+                disk.name.truncate(disk.name.find(" (").unwrap_or(disk.name.len()));
+            }
             let with_files = found.health.problems.iter_mut().filter(|problem| !problem.names_no_files());
             with_files.for_each(|problem| problem.items.clear());
         }
@@ -242,6 +251,7 @@ pub fn title_of(code: &str) -> String {
         Some(ProblemCode::SpaceLow) => "little space left",
         Some(ProblemCode::StoreNoDescriptors) => "out of file descriptors",
         Some(ProblemCode::VersionsMixed) => "mixed versions",
+        None if code == TRASH_RECLAIMED_EVENT => "trash deleted early",
         _ => &code.replace('_', " ").to_lowercase(),
     };
     let mut letters = words.chars();

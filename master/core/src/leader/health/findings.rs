@@ -2,7 +2,7 @@
 //! problems apart without reading their texts. `Findings::into_report` prints them for the wire.
 
 use common::problem::{EventWording, ProblemCode, Subject};
-use common::wire::health::{HealthReport, PROBLEM_ITEMS_MAX, Problem, Severity};
+use common::wire::health::{HealthReport, Incident, IncidentReport, PROBLEM_ITEMS_MAX, Problem, Severity};
 
 /// One of the things that a problem affects.
 #[derive(Clone, Debug)]
@@ -47,11 +47,18 @@ impl Finding {
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
     pub problems: Vec<Finding>,
+    pub incidents: Vec<Incident>,
+    /// The hosts that are down, each under its first server.
+    pub down_hosts: Vec<Item>,
     pub chunks: Vec<(u8, u8, u64)>,
     pub usable_free: u64,
 }
 
 impl Findings {
+    pub fn into_incident_report(mut self) -> IncidentReport {
+        IncidentReport { incidents: std::mem::take(&mut self.incidents), health: self.into_report() }
+    }
+
     pub fn into_report(self) -> HealthReport {
         let problems = self.problems.into_iter().map(Finding::into_problem).collect();
         HealthReport { problems, chunks: self.chunks, usable_free: self.usable_free }

@@ -4,6 +4,7 @@
 
 use super::{Finding, HealthCheck, LeaderView, problem, short_list};
 use crate::ChunkStores;
+use crate::leader::outlook::hosts::host_of;
 use crate::state::storage::stores::AcceptedClusterSize;
 use common::limits::MIN_REPLICAS;
 use common::problem::ProblemCode;
@@ -15,21 +16,10 @@ use std::net::IpAddr;
 const ACCEPT_SIZE_HINT: &str =
     "If the cluster is small on purpose, `cairn admin accept-size` ends this warning.";
 
-/// The host in an address of the form `host:port`.
-pub(super) fn host_of(addr: &str) -> &str {
-    addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']'])
-}
-
 /// Whether a host is a loopback address. `None` for host names other than `localhost`.
 pub(super) fn is_loopback(host: &str) -> Option<bool> {
     let ip = host.parse::<IpAddr>().ok();
     ip.map(|ip| ip.to_canonical().is_loopback()).or((host == "localhost").then_some(true))
-}
-
-/// Whether most of the voting masters still answer if this host fails.
-pub(super) fn has_majority_without(host: &str, view: &LeaderView) -> bool {
-    let others = view.masters.values().filter(|master| host_of(&master.addr) != host);
-    others.filter(|master| master.is_working()).count() > view.masters.len() / 2
 }
 
 impl HealthCheck<'_> {
@@ -42,6 +32,7 @@ impl HealthCheck<'_> {
             self.full_racks(),
             self.crowded_racks(),
             self.loopback_problem(view),
+            self.merged_servers(),
         ];
         let with_age = |found: Finding| {
             let ms = view.next_failure_ms.get(&found.code).copied().unwrap_or(0);
@@ -153,6 +144,22 @@ impl HealthCheck<'_> {
         let chunks = crowded.values().sum::<u64>();
         let racks = crowded.keys().map(|rack| rack.to_string()).collect::<Vec<_>>();
         (chunks > 0).then(|| problem(ProblemCode::RackCrowded, Severity::Warning, chunks, 0, racks, remedy))
+    }
+
+    /// Chunkservers that are in service at several IP addresses, since a host has started with a disk of another one.
+    fn merged_servers(&self) -> Option<Finding> {
+        let live = self.stores.values().filter(|store| store.session().is_some());
+        let places =
+            Vec::from_iter(BTreeSet::from_iter(live.map(|store| (store.server, store.register.addr.ip()))));
+        let merged = places.chunk_by(|one, next| one.0 == next.0).filter(|own| own.len() > 1);
+        let items = Vec::from_iter(
+            merged.map(|own| format!("{} at {}", own[0].0, short_list(own.iter().map(|(_, ip)| ip)))),
+        );
+        let remedy = "Several hosts take themselves for one chunkserver, so together they get only one replica of a chunk. \
+            On all but one, stop the chunkserver, delete credential.toml in its data directories, and let it join with a token \
+            from `cairn admin token` (docs/replace.md).";
+        let count = items.len() as u64;
+        (count > 0).then(|| problem(ProblemCode::ServersMerged, Severity::Warning, count, 0, items, remedy))
     }
 
     /// Servers with a loopback address, in a cluster that other machines are meant to reach.

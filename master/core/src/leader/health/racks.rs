@@ -1,13 +1,11 @@
 //! Finds the labels in use whose replicas have to share racks, because their racks are too few or too full.
 
 use super::{Finding, HealthCheck, LeaderView, is_low_space, problem, short_list};
-use crate::ROOT;
 use common::StoreId;
 use common::limits::REPLICATION_DEFAULT;
 use common::problem::ProblemCode;
-use common::wire::client_master::Policy;
 use common::wire::health::Severity;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The items of a problem with these racks of a label.
 fn rack_items<'a>(label: &str, racks: impl IntoIterator<Item = &'a str>) -> Vec<String> {
@@ -20,27 +18,6 @@ fn rack_items<'a>(label: &str, racks: impl IntoIterator<Item = &'a str>) -> Vec<
 }
 
 impl HealthCheck<'_> {
-    /// The labels that directories ask for, for new or cold files, each with the policy that wants the most
-    /// replicas there. The empty label stands for the whole cluster.
-    fn labels_in_use(&self) -> BTreeMap<String, Policy> {
-        let placing =
-            self.tree.policies().iter().filter(|(_, own)| own.label.is_some() || own.replication.is_some());
-        let directories = placing.map(|(at, _)| *at).chain(self.cold_policies.keys().copied());
-        let mut labels = BTreeMap::<String, Policy>::new();
-        for directory in [ROOT].into_iter().chain(directories.filter(|at| self.tree.is_live(*at))) {
-            let policy = self.tree.policy_of(directory);
-            for label in [
-                policy.label.clone().unwrap_or_default(),
-                self.state.namespace().asked_by(directory).label_when_cold(),
-            ] {
-                if labels.get(&label).is_none_or(|known| known.replication < policy.replication) {
-                    labels.insert(label.clone(), Policy { label: Some(label), ..policy.clone() });
-                }
-            }
-        }
-        labels
-    }
-
     fn racks_of(&self, label: &str, is_counted: impl Fn(StoreId) -> bool) -> BTreeSet<&str> {
         let counted =
             self.stores.all().filter(|(id, _)| is_counted(*id) && self.stores.is_in_label(*id, label));
@@ -70,7 +47,7 @@ impl HealthCheck<'_> {
         let mut items: Vec<String> = vec![];
         let mut most_wanted = None;
         let mut has_label = false;
-        for (label, policy) in self.labels_in_use() {
+        for (label, policy) in self.state.contents().labels_in_use() {
             let wanted = policy.replication.unwrap_or(REPLICATION_DEFAULT);
             if let Some(racks) = self.too_few_racks(&label, wanted.into()) {
                 items.extend(rack_items(&label, racks));
@@ -98,7 +75,7 @@ impl HealthCheck<'_> {
         // The free bytes across racks and across servers, of the label with the fewest.
         let mut items: Vec<String> = vec![];
         let mut least = None;
-        for (label, policy) in self.labels_in_use() {
+        for (label, policy) in self.state.contents().labels_in_use() {
             let replicas = self.stores.replicas_for(&policy);
             let Some(spread) = self.stores.space_across_racks(replicas, &policy).filter(is_low_space) else {
                 continue;

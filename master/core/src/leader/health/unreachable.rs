@@ -1,6 +1,6 @@
 //! The problem of stores that send heartbeats, but that clients cannot reach.
 
-use super::{Finding, HealthCheck, Item, LeaderView, problem_of};
+use super::{Finding, HealthCheck, Item, LeaderView, name_of_store, problem_of};
 use crate::leader::UnreachableStore;
 use common::problem::{ProblemCode, Subject};
 use common::wire::health::Severity;
@@ -16,7 +16,7 @@ impl HealthCheck<'_> {
             };
             let text = format!(
                 "{} cannot be reached at {} from {}{refused}",
-                self.name_of_store(found.store),
+                name_of_store(self.stores, found.store),
                 store.register.addr,
                 found.clients.join(", ")
             );

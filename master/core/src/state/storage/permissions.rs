@@ -22,6 +22,7 @@ impl Storage {
             StoreRequest::AskPosition { .. } => Ok(()),
             StoreRequest::Exited { uuid, .. }
             | StoreRequest::ExitedFrom { uuid, .. }
+            | StoreRequest::FindStore { uuid }
             | StoreRequest::Details { uuid, .. }
             | StoreRequest::ReportChunks { uuid, .. }
             | StoreRequest::ReportStrips { uuid, .. }

@@ -16,6 +16,7 @@ use super::stores::PLACEMENT_WEIGHT;
 use super::stores::fullness::FillLimit;
 use crate::state::Step;
 use crate::{StoreRecord, Stores};
+use common::limits::MIN_REPLICAS;
 use common::{Feature, ServerId, StoreId};
 use std::collections::BTreeSet;
 
@@ -53,6 +54,7 @@ pub struct PlacementRequest<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct PlacementScore {
     suspected: bool,
+    is_promised: bool,
     /// The store, or one that is already chosen, would share chunks with more than `SCATTER_WIDTH` others.
     widens_scatter: bool,
     /// The store has recently got far more chunks than the average. Otherwise a new server among full ones
@@ -71,6 +73,7 @@ impl PlacementScore {
         let used_permille = store.used_permille();
         PlacementScore {
             suspected: store.suspected,
+            is_promised: false,
             widens_scatter: false,
             has_many_new_chunks: step.has(Feature::ManyRecent)
                 && u64::from(recent_chunks) > norm.recent_chunks_max,
@@ -134,6 +137,12 @@ pub(crate) fn place_within(
         choose_stores(storage, step, request, &stores(false).collect::<Vec<_>>(), &mut chosen);
     }
 
+    // A sample leaves out the servers in maintenance for the first replicas, even if there are no others.
+    if chosen.len() < replicas_apart_from_promised(request.replicas) {
+        let promised = stores(false).filter(|(_, store)| is_promised(storage, step, store));
+        choose_stores(storage, step, request, &promised.collect::<Vec<_>>(), &mut chosen);
+    }
+
     if chosen.len() < request.replicas && step.has(Feature::DrainsFillIn) {
         // Skip drained servers and stores that are empty already: an administrator may remove them at any
         // moment.
@@ -160,6 +169,18 @@ pub(crate) fn place_within(
     chosen.into_iter().map(|(id, _)| id).collect()
 }
 
+/// How many replicas of a chunk avoid the servers in maintenance, even if they then share a rack. These keep it
+/// writable. One is always left for another rack, since a pause costs less than a loss.
+pub(crate) fn replicas_apart_from_promised(replicas: usize) -> usize {
+    replicas.saturating_sub(1).clamp(1, MIN_REPLICAS)
+}
+
+/// Whether a store may stop at any moment. The promise of that stop holds only if new chunks do not depend on it.
+fn is_promised(storage: &Storage, step: Step, store: &StoreRecord) -> bool {
+    let until_ns = storage.stores.tables().maintained_servers.get(&store.server);
+    until_ns.is_some_and(|until_ns| *until_ns > step.clock_ns) && step.has(Feature::PromisedStopsAvoided)
+}
+
 /// Adds the best of the candidates to the stores that are chosen already.
 fn choose_stores<'a>(
     storage: &Storage,
@@ -172,10 +193,14 @@ fn choose_stores<'a>(
     while chosen.len() < request.replicas {
         let servers: BTreeSet<ServerId> = chosen.iter().map(|(_, s)| s.server).collect();
         let racks: BTreeSet<&str> = chosen.iter().map(|(_, s)| s.register.rack.as_str()).collect();
-        let left = || candidates.iter().filter(|(_, s)| !servers.contains(&s.server));
+        let apart = || candidates.iter().filter(|(_, s)| !servers.contains(&s.server));
+        let avoids_promised = chosen.len() < replicas_apart_from_promised(request.replicas)
+            && apart().any(|(_, s)| !s.suspected && !is_promised(storage, step, s));
+        let left = || apart().filter(|(_, s)| !avoids_promised || !is_promised(storage, step, s));
         let other_rack = left().any(|(_, s)| !racks.contains(s.register.rack.as_str()));
         let allowed = left().filter(|(_, s)| !other_rack || !racks.contains(s.register.rack.as_str()));
         let score = |id: StoreId, store: &StoreRecord| PlacementScore {
+            is_promised: is_promised(storage, step, store),
             widens_scatter: chosen.iter().any(|(c, _)| storage.widens_scatter(*c, id)),
             ..PlacementScore::new(step, id, store, norm, request.salt)
         };

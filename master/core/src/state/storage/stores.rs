@@ -6,9 +6,10 @@ pub(crate) mod fullness;
 pub(crate) mod labels;
 mod outages;
 pub(crate) mod pools;
+pub(crate) mod pressure;
 mod recovery;
 mod reports;
-mod space;
+pub(crate) mod space;
 mod table;
 
 use super::Storage;
@@ -122,6 +123,7 @@ pub struct Stores {
     /// The uuid of each store's directory, and its id. All stores of a rack can register at once, so a
     /// registration must not search the records.
     uuids: OrdSet<(u128, StoreId)>,
+    by_server: OrdSet<(ServerId, StoreId)>,
 }
 
 impl std::ops::Deref for Stores {
@@ -135,7 +137,8 @@ impl std::ops::Deref for Stores {
 impl Stores {
     pub(crate) fn restore(tables: StoreTables) -> Stores {
         let uuids = tables.records.iter().map(|(id, store)| (store.register.uuid, *id)).collect();
-        Stores { tables, uuids, pools: SmallMap::new(), changes: TableChanges::default() }
+        let by_server = tables.records.iter().map(|(id, store)| (store.server, *id)).collect();
+        Stores { tables, uuids, by_server, pools: SmallMap::new(), changes: TableChanges::default() }
     }
 
     pub(crate) fn tables(&self) -> &StoreTables {
@@ -163,15 +166,54 @@ impl Stores {
         Some((*id, &self[id]))
     }
 
+    pub(crate) fn of_server(&self, server: ServerId) -> impl Iterator<Item = (StoreId, &StoreRecord)> {
+        let all = self.by_server.range((server, StoreId(0))..=(server, StoreId(u32::MAX)));
+        all.map(|(_, id)| (*id, &self[id]))
+    }
+
+    /// Answers `StoreRequest::FindStore`.
+    pub fn locate(&self, uuid: u128) -> Answer<StoreReply> {
+        let (_, store) = self.by_uuid(uuid).ok_or(Code::NoSuchStore)?;
+        let live = self.of_server(store.server).find(|(_, other)| other.session().is_some());
+        let server_live_at = live.map(|(_, other)| other.register.addr);
+        Ok(StoreReply::StoreFound { addr: store.register.addr, server_live_at })
+    }
+
+    /// Refuses a second host that takes itself for a chunkserver, since it has got one of that server's disks. A store
+    /// that is where it was is never refused, so such a host cannot lock out the real one by starting first.
+    fn require_one_host(&self, register: &Register, by: Option<ServerId>) -> Answer<()> {
+        let Some(server) = by.or_else(|| self.tables.servers.get(&register.server_uuid).copied()) else {
+            return Ok(());
+        };
+        let is_here = |store: &StoreRecord| store.register.addr.ip() == register.addr.ip();
+        let has_stayed =
+            self.by_uuid(register.uuid).is_some_and(|(_, store)| store.server == server && is_here(store));
+        let own = self.of_server(server).map(|(_, store)| store);
+        let live = Vec::from_iter(
+            own.filter(|store| store.session().is_some() && store.register.uuid != register.uuid),
+        );
+        let Some(other) = live.first().filter(|_| !has_stayed && !live.iter().copied().any(is_here)) else {
+            return Ok(());
+        };
+        let why = format!(
+            "{server} is in service at {}. If this disk belongs there, put it back; else see \"Disks in the wrong machine\" \
+             in docs/replace.md",
+            other.register.addr.ip()
+        );
+        Err(Refusal::new(Code::StoreInUse, why))
+    }
+
     fn put_record(&mut self, id: StoreId, record: StoreRecord) {
         self.remove_record(id);
         self.uuids.insert((record.register.uuid, id));
+        self.by_server.insert((record.server, id));
         self.tables.records.insert(id, record);
     }
 
     fn remove_record(&mut self, id: StoreId) {
         if let Some(record) = self.tables.records.remove(&id) {
             self.uuids.remove(&(record.register.uuid, id));
+            self.by_server.remove(&(record.server, id));
         }
     }
 
@@ -202,6 +244,9 @@ impl Stores {
         by: Option<ServerId>,
         clock_ns: u64,
     ) -> Answer<(StoreId, ServerId, SessionId)> {
+        if rules.has(Feature::OneHostPerServer) {
+            self.require_one_host(register, by)?;
+        }
         let known = self.by_uuid(register.uuid).map(|(id, s)| (id, s.clone()));
         let claimed = register.store;
         let stores_max = if rules.has(Feature::ManyStores) { STORES_MAX } else { WHOLE_TABLE_STORES_MAX };
@@ -312,8 +357,9 @@ impl Stores {
     }
 
     pub(crate) fn hand_over(&mut self, uuid: u128, to: ServerId) {
-        if let Some((id, _)) = self.by_uuid(uuid) {
-            self.change(id, |store| store.server = to).expect("it was just found");
+        if let Some((id, store)) = self.by_uuid(uuid) {
+            self.put_record(id, StoreRecord { server: to, ..store.clone() });
+            self.on_changed(id);
         }
     }
 

@@ -1,13 +1,15 @@
 //! Finds data to delete early when stores are nearly full ("crowded"): first abandoned puts, then the oldest
-//! trash. Only data that frees space on a crowded store is chosen, as `freed` counts it.
+//! trash. Only data that frees space on a crowded store is chosen, as `freed` counts it. While other servers have space,
+//! the trash only gives up its replicas on that store (`stores::pressure`).
 //!
 //! No index leads from a store to the trash, so the leader scans the trash in bounded rounds.
 
 use super::Contents;
 use super::freed::{SearchRound, TrashWalk};
-use crate::Reclaim;
 use crate::state::namespace::ledger::reclaim::RECLAIMED_ITEMS_MAX;
 use crate::state::namespace::trash::{Trash, TrashKey};
+use crate::state::storage::stores::pressure::Pressure;
+use crate::{Command, Reclaim};
 use common::{FileId, StoreId};
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -24,15 +26,17 @@ pub struct ReclaimSearch {
     /// The tree in which the last round has ended.
     walk: Option<TrashWalk>,
     /// The stores that have been crowded since the search began.
-    crowded_stores: BTreeSet<StoreId>,
+    crowded_stores: BTreeSet<(StoreId, Pressure)>,
     /// When the search first reached the end of the trash.
     ended_ns: Option<u64>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ReclaimFinding {
     /// The puts and trash entries to delete now.
     pub reclaim: Option<Reclaim>,
+    /// The commands by which other entries give up replicas.
+    pub spared_replicas: Vec<Command>,
     /// Nothing that went into the trash up to this log time can free space on the crowded stores.
     pub exhausted_until_ns: u64,
 }
@@ -58,7 +62,7 @@ impl ReclaimSearch {
         self.crowded_stores.extend(round.crowded_stores());
 
         round.count_trash_over_quota();
-        let puts = contents.namespace.silent_puts(claimed_ns).filter(|file| round.count_freed_bytes(*file));
+        let puts = contents.namespace.silent_puts(claimed_ns).filter(|file| round.count_unnamed_file(*file));
         let mut reclaim =
             Reclaim { cutoff_ns: claimed_ns, puts: puts.take(RECLAIMED_ITEMS_MAX).collect(), trash: vec![] };
 
@@ -69,8 +73,9 @@ impl ReclaimSearch {
         }
 
         let reclaim = Some(reclaim).filter(|reclaim| !reclaim.trash.is_empty() || !reclaim.puts.is_empty());
-        let useless_until_ns = if is_complete && reclaim.is_none() { contents.step.clock_ns } else { 0 };
-        ReclaimFinding { reclaim, exhausted_until_ns: useless_until_ns }
+        let is_exhausted = is_complete && reclaim.is_none() && !round.has_spared_any();
+        let exhausted_until_ns = if is_exhausted { contents.step.clock_ns } else { 0 };
+        ReclaimFinding { reclaim, spared_replicas: round.into_spared_replicas(), exhausted_until_ns }
     }
 
     /// Adds trash entries to `reclaim`. Returns true if the search reached the end without finding an entry
@@ -80,14 +85,15 @@ impl ReclaimSearch {
         let mut passed = self.cursor.unwrap_or((0, FileId(u64::MAX)));
         let mut interrupted = self.walk.take();
         for (key, _) in trash.entries().range((Bound::Excluded(passed), Bound::Unbounded)) {
-            if round.frees_enough() || reclaim.trash.len() == RECLAIMED_ITEMS_MAX {
+            if round.frees_enough() || round.has_spared_enough() || reclaim.trash.len() == RECLAIMED_ITEMS_MAX
+            {
                 return false;
             }
 
             let resumed = interrupted.take().filter(|walk| walk.entry() == *key);
             let is_resumed = resumed.is_some();
             let is_due = key.0 < reclaim.cutoff_ns;
-            let (frees_space, rest) = round.search(*key, resumed);
+            let (frees_space, rest) = round.search(*key, resumed, is_due);
             match (frees_space, is_due) {
                 (true, true) => reclaim.trash.push(*key),
                 (true, false) => return false,
@@ -95,7 +101,8 @@ impl ReclaimSearch {
                 (false, _) => {}
             }
 
-            if reclaim.trash.is_empty() && (is_resumed || round.is_out_of_steps()) {
+            if reclaim.trash.is_empty() && !round.has_spared_any() && (is_resumed || round.is_out_of_steps())
+            {
                 self.cursor = Some(passed);
                 self.walk = rest.filter(|_| is_due);
             }

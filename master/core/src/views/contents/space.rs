@@ -15,7 +15,7 @@ impl Contents<'_> {
     pub fn space_at(self, path: &[u8]) -> Answer<Space> {
         let id = self.namespace.tree().resolve(path)?;
         let policy = self.namespace.shown_policy(id);
-        let space = self.storage.stores().space_for(self.storage.stores().replicas_for(&policy), &policy);
+        let space = self.storage.stores().granted_space(&policy);
         let nothing = QuotaDemand::new(Totals::NOTHING, Totals::NOTHING);
         let credit = |at| {
             if self.step.has(Feature::Ledger) {
@@ -49,8 +49,7 @@ impl Contents<'_> {
         }
 
         let policy = self.namespace.stamp_of(tree, id);
-        let Space { total, free } =
-            self.storage.stores().space_for(self.storage.stores().replicas_for(policy), policy);
+        let Space { total, free } = self.storage.stores().granted_space(policy);
         let about = format_args!("{id} needs {needed} bytes, and {free} are free");
         let fits =
             needed <= free || needed <= total && trash_may_free(self.namespace.trash(), tree, needed - free);
@@ -113,7 +112,7 @@ impl Contents<'_> {
         }
 
         let policy = self.namespace.tree().policy_of(root);
-        let free = self.storage.stores().space_for(self.storage.stores().replicas_for(&policy), &policy).free;
+        let free = self.storage.stores().granted_space(&policy).free;
         let about =
             format!("it must copy {}, and {} are free", format_bytes(copied_bytes), format_bytes(free));
         require(copied_bytes <= free, Code::DiskFull, about)

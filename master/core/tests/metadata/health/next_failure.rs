@@ -8,13 +8,13 @@ use common::wire::client_master::{Mutation, Policy, RepairItem};
 use common::wire::health::Severity;
 use common::{ChunkHandle, Code, ServerId, StoreId};
 use master_core::planner::{BlockReason, PendingRepair};
-use master_core::{Command, HealthCheck, LeaderView, MasterView, Need, describe_mutation};
+use master_core::{Command, HealthCheck, Installation, LeaderView, MasterView, Need, describe_mutation};
 
 const GIB: u64 = 1 << 30;
 const NONE: [&str; 0] = [];
 
 /// A leader whose voters are on these hosts.
-fn voters(hosts: &[&str]) -> LeaderView {
+pub(super) fn voters(hosts: &[&str]) -> LeaderView {
     let master = |(id, host)| (id, MasterView { addr: format!("{host}:700{id}"), ..MasterView::default() });
     LeaderView { masters: (1..).zip(hosts).map(master).collect(), ..without(&[]) }
 }
@@ -135,11 +135,17 @@ fn advice_names_the_host_and_says_first_if_it_stops_the_cluster() {
     let d = on_three_hosts();
     let mut view =
         LeaderView { down_ms: without(&[(2, 0)]).down_ms, ..voters(&["10.0.0.1", "10.0.0.2", "10.0.0.3"]) };
-    let start = "Start the chunkserver on host 10.0.0.2. In a cluster of `cairn up`,";
+    let start = "Start the chunkserver on host 10.0.0.2.";
     let remedy = |view: &LeaderView, code| named(&d, view, code).remedy;
-    assert!(remedy(&view, "STORE_DOWN").starts_with(&format!("{start} type `cairn down`")));
+    view.installation = Installation::Systemd;
+    assert!(
+        remedy(&view, "STORE_DOWN")
+            .starts_with(&format!("{start} Type `systemctl restart cairn-chunkserver`"))
+    );
+    view.installation = Installation::Up;
+    assert!(remedy(&view, "STORE_DOWN").starts_with(&format!("{start} Type `cairn down`")));
     view.masters.get_mut(&3).unwrap().silent_ms = Some(0);
-    assert!(remedy(&view, "STORE_DOWN").starts_with(&format!("{start} this stops the whole cluster")));
+    assert!(remedy(&view, "STORE_DOWN").starts_with(&format!("{start} This stops the whole cluster")));
     let of_master = remedy(&view, "MASTER_DOWN");
     assert!(of_master.contains("on host 10.0.0.3") && !of_master.contains("stops the whole"), "{of_master}");
 }

@@ -132,7 +132,9 @@ fn commands_in_remedies_are_complete() {
         assert!(remedy.contains(&format!("`cairn admin {command}`")), "{remedy}");
     };
     has(&without(&[(1, HOUR)]), "STORE_DOWN", "forget s1");
-    assert!(named(&d, &without(&[(1, HOUR)]), "STORE_DOWN").remedy.contains("`cairn up --detach`"));
+    assert!(
+        named(&d, &without(&[(1, HOUR)]), "STORE_DOWN").remedy.contains("`cairn chunkserver --config FILE`")
+    );
     has(&without(&[(1, HOUR), (2, HOUR)]), "STORE_DOWN", "forget STORE");
     let failed = |stores: &[(u32, u64)]| LeaderView {
         out_of_service: stores.iter().map(|(id, _)| StoreId(*id)).collect(),
@@ -280,6 +282,8 @@ fn a_silent_master_is_critical_if_no_other_may_end() {
     let clocks = named(&d, &wrong, "CLOCKS_DIFFER");
     assert_eq!(clocks.items, ["m3 at h3:7000: 7 s behind the leader"]);
     assert_eq!((clocks.severity, clocks.ms), (Severity::Warning, HOUR));
+    wrong.masters.get_mut(&2).unwrap().clock_skew = Some((-8, HOUR));
+    assert_eq!(named(&d, &wrong, "CLOCKS_DIFFER").items, ["m1 at h1:7000: 8 s ahead of most masters"]);
     let jumped =
         LeaderView { clock_doubt: Some((master_core::leader::ClockDoubt::Jumped, 0)), ..without(&[]) };
     assert!(named(&d, &jumped, "CLOCKS_DIFFER").items[0].ends_with("schedules pause for an hour"));

@@ -26,6 +26,47 @@ fn a_crowded_store_gives_up_its_own_oldest_trash_and_no_more() {
 }
 
 #[test]
+fn one_full_store_costs_the_trash_a_replica_and_only_a_full_cluster_its_files() {
+    let mut c = Cluster::new();
+    let files = ["/old", "/new", "/kept"].map(|path| c.write(path, 10 * MIB));
+    ["/old", "/new"].into_iter().for_each(|path| c.delete(path));
+    let replicas = |c: &Cluster| {
+        files.map(|file| match c.d.state.contents().layout(file, 0, 1) {
+            Ok(MasterReply::Layout { chunks, .. }) => Some(chunks[0].config.members.len()),
+            _ => None,
+        })
+    };
+    c.crowd(StoreId(1), MIB);
+    for command in c.wait(GRACE_MS).spared_replicas {
+        c.d.apply(command);
+    }
+    assert_eq!(replicas(&c), [Some(2), Some(3), Some(3)]);
+    c.crowd(StoreId(1), CAPACITY / 100 * 6);
+    for command in c.wait(1).spared_replicas {
+        c.d.apply(command);
+    }
+    assert_eq!(replicas(&c), [Some(2), Some(2), Some(3)]);
+    assert!(c.free("/") > CAPACITY / 2, "two servers have space");
+
+    c.crowd(StoreId(2), MIB);
+    c.wait(1);
+    assert_eq!(c.trash(), ["/new"]);
+}
+
+#[test]
+fn a_directory_that_wants_more_replicas_than_its_label_has_servers_keeps_no_trash_there() {
+    let mut c = Cluster::new();
+    c.mkdir("/ssd/three");
+    let policy = Policy { replication: Some(3), ..Policy::default() };
+    c.change(Mutation::SetPolicy { path: "/ssd/three".into(), policy });
+    c.write("/ssd/f", MIB);
+    c.delete("/ssd/f");
+    c.crowd(SSD, 1);
+    c.wait(GRACE_MS);
+    assert!(c.trash().is_empty());
+}
+
+#[test]
 fn trash_whose_deletion_would_free_nothing_stays_and_writers_do_not_wait_for_it() {
     let mut c = Cluster::new();
     let [_, _, open, _] =

@@ -54,7 +54,9 @@ impl Cluster {
         match pressure {
             Pressure::EmptiedTrash => self.change(EMPTY_TRASH),
             Pressure::CrowdedStore => {
-                drop(self.d.apply(Command::Usage { stores: vec![(StoreId(1), CAPACITY, CAPACITY)] }))
+                drop(self.d.apply(Command::Usage {
+                    stores: [1, 2].map(|n| (StoreId(n), CAPACITY, CAPACITY)).into(),
+                }))
             }
         }
     }

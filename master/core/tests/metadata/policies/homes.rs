@@ -93,8 +93,9 @@ fn a_lost_file_is_listed_by_its_live_name_in_each_version() {
         let handle = put(&mut d, "/scratch/f");
         done(&mut d, link("/scratch/f", "/keep/f"));
         done(&mut d, remove("/scratch"));
-        let impact =
-            d.state.contents().impact_of_losing(d.state.storage().chunk(handle).unwrap().primary).unwrap();
+        let impact = master_core::leader::Outlook::of_leases(&d.state)
+            .remaining_without(d.state.storage().chunk(handle).unwrap().primary)
+            .unwrap();
         assert_eq!(impact.loss.items[0].path, Some("/keep/f".into()));
     }
 }

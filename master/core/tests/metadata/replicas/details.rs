@@ -4,6 +4,7 @@ use crate::driver::{Driver, code, create, register};
 use common::wire::chunk_master::{StoreDetails, StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, Mutation};
 use common::{ChunkHandle, Code, ServerId, StoreId};
+use master_core::leader::Outlook;
 use master_core::{Command, RULES, Reply};
 
 fn refused(reply: &Reply) -> Option<Code> {
@@ -72,13 +73,14 @@ fn only_a_store_without_a_lease_and_without_chunks_can_be_removed() {
     let config = d.state.storage().config(ChunkHandle(1)).unwrap();
     let gone = *config.members.iter().find(|member| **member != config.primary).unwrap();
     let server = d.state.storage().store(gone).unwrap().server;
-    let may = |d: &Driver, store| d.state.storage().may_forget_store(store).map_err(|refusal| refusal.code);
+    let may =
+        |d: &Driver, store| Outlook::of_leases(&d.state).may_forget(store).map_err(|refusal| refusal.code);
     assert_eq!(may(&d, StoreId(9)), Err(Code::NoSuchStore));
     assert_eq!(may(&d, gone), Err(Code::StoreInUse));
     assert_eq!(code(&d.mutate(Mutation::Forget { store: gone })), Some(Code::StoreInUse));
     let known = d.state.storage().store(gone).unwrap().clone();
     d.apply(Command::StoreDown { store: gone, session: known.session().unwrap() });
-    let why = d.state.storage().may_forget_store(gone).unwrap_err();
+    let why = Outlook::of_leases(&d.state).may_forget(gone).unwrap_err();
     assert!(why.about.contains("a member of 1 chunks"), "{why}");
     d.mutate(Mutation::Drain { server, on: true });
     let handle = config.handle;

@@ -208,7 +208,7 @@ fn a_drained_server_gets_no_chunks_and_its_replicas_move() {
     let missing = Mutation::Drain { server: ServerId(99), on: true };
     assert_eq!(code(&d.mutate(missing)), Some(Code::NoSuchStore));
     d.mutate(Mutation::Drain { server, on: true });
-    assert_eq!(d.state.storage().copies_left_on(server), (1, 0));
+    assert_eq!(left_by_drain(&d), (1, 0));
     assert!(d.state.storage().needs_repair(whole.handle));
     // First another replica is added, and only then is the old one removed.
     store(&mut d, begin(&whole)).unwrap();
@@ -222,13 +222,13 @@ fn a_drained_server_gets_no_chunks_and_its_replicas_move() {
     let three = config(store(&mut d, leave));
     assert!(!three.members.contains(&first) && three.members.len() == 3);
     assert!(!d.state.storage().needs_repair(handle));
-    let (chunks, copies) = d.state.storage().copies_left_on(server);
+    let (chunks, copies) = left_by_drain(&d);
     assert_eq!((chunks, copies), (0, 1), "the store still has to delete its copy");
     let (orders, _) = d.state.storage().removals_for(first, 10);
     assert!(orders.contains(&ReplicaRemoval { handle, epoch: three.epoch, discard: true }), "{orders:?}");
     let session = d.state.storage().store(first).unwrap().session().unwrap();
     d.apply(Command::Confirmed { store: first, session, removals: orders });
-    assert_eq!(d.state.storage().copies_left_on(server), (0, 0));
+    assert_eq!(left_by_drain(&d), (0, 0));
     for n in 0..20 {
         assert!(!new_chunk(&mut d, &format!("/{n}")).members.contains(&first));
     }
@@ -287,7 +287,7 @@ fn a_chunk_continues_without_replicas_on_lost_stores() {
     assert_eq!(store(&mut d, Command::Register(register)), Err(Code::GivenUp));
 
     down(&mut d, a);
-    let said = d.state.contents().impact_of_losing(a).unwrap().loss;
+    let said = master_core::leader::Outlook::of_leases(&d.state).remaining_without(a).unwrap().loss;
     assert_eq!((said.chunks, said.single, said.lost, said.items[0].handle), (1, 0, 1, handle));
     assert_eq!(give_up(&mut d, a), None);
     assert!(d.state.storage().is_lost(handle));
@@ -298,4 +298,10 @@ fn a_chunk_continues_without_replicas_on_lost_stores() {
         read.storage().stores().declared_lost().collect::<Vec<_>>(),
         d.state.storage().stores().declared_lost().collect::<Vec<_>>()
     );
+}
+
+/// The chunks and the outdated copies that are left on the only drained server.
+fn left_by_drain(d: &Driver) -> (u64, u64) {
+    let [item] = &master_core::leader::Outlook::of_leases(&d.state).server_drains()[..] else { panic!() };
+    (item.chunks, item.copies)
 }

@@ -1,7 +1,7 @@
 //! Puts overloads into words.
 
 use super::{Consumer, Overload, Resource};
-use crate::leader::health::{Finding, HealthCheck, Item, LeaderView, problem_of, short_list};
+use crate::leader::health::{Finding, HealthCheck, Item, LeaderView, name_of_store, problem_of, short_list};
 use common::problem::{ProblemCode, Subject};
 use common::wire::health::Severity;
 use std::collections::BTreeSet;
@@ -39,7 +39,9 @@ impl HealthCheck<'_> {
                 let servers: BTreeSet<_> = stores.map(|store| store.server).collect();
                 (Subject::Network, format!("a link between clients and {}", short_list(servers)))
             }
-            Resource::Disk(id) => (Subject::Store(id), format!("the disk of {}", self.name_of_store(id))),
+            Resource::Disk(id) => {
+                (Subject::Store(id), format!("the disk of {}", name_of_store(self.stores, id)))
+            }
         };
         let share = |(Consumer { who, host }, percent): &(Consumer, u64)| {
             let name = who.map_or("clients without a certificate".into(), |who| self.access.name_of(who));

@@ -33,6 +33,19 @@ impl Storage {
         old
     }
 
+    /// The old copies and strips on these stores that their chunks still have a use for. This reads all old copies.
+    pub(crate) fn needed_old_copies(&self, step: Step, is_meant: impl Fn(StoreId) -> bool) -> u64 {
+        let is_needed = |(copy, store): &&(ChunkHandle, StoreId)| {
+            is_meant(*store)
+                && self.chunks.get(&copy.chunk()).is_some()
+                && self.repair(*copy).is_none_or(|repair| repair.target != *store)
+                && !self.is_declared_lost(*store)
+                && !self.is_lost(copy.chunk())
+                && !self.is_needless(step, *store, *copy, None)
+        };
+        self.removals.tables().old_copies.keys().filter(is_needed).count() as u64
+    }
+
     fn is_needless(
         &self,
         step: Step,

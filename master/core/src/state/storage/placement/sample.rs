@@ -5,7 +5,7 @@
 //! no candidate is as good in these respects as a store could be, more are drawn, and in the end all. Thus a
 //! chunk gets as many servers and racks as if all stores had been compared.
 
-use super::{Norm, PlacementRequest, PlacementScore};
+use super::{Norm, PlacementRequest, PlacementScore, is_promised, replicas_apart_from_promised};
 use crate::StoreRecord;
 use crate::state::Step;
 use crate::state::storage::Storage;
@@ -88,6 +88,10 @@ impl<'a> Search<'a, '_> {
         let mut best: Option<(PlacementScore, Store<'a>)> = None;
         for &(id, store) in self.candidates.iter().filter(|(_, store)| is_apart(store)) {
             let mut score = PlacementScore::new(self.step, id, store, norm, self.request.salt);
+            score.is_promised = is_promised(self.storage, self.step, store);
+            if score.is_promised && self.chosen.len() < replicas_apart_from_promised(self.request.replicas) {
+                continue;
+            }
             let is_better = |score: PlacementScore| best.is_none_or(|(best, _)| score < best);
             // The scatter width is costly to look up, and can only make the score worse.
             if is_better(score) {

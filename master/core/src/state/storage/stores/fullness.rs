@@ -3,23 +3,28 @@
 //!
 //! | Limit | Share of the capacity | On a small store | Applies to |
 //! |---|---|---|---|
-//! | `excess_bytes_of` | 90 % | Two chunks stay free | Keeping the trash |
+//! | `excess_bytes_of` | 90 % | Two chunks stay free | Write-behind |
 //! | `FillLimit::Uncrowded` | 90 % | Two chunks stay free, or half of the store | Moves that can wait |
+//! | `FillLimit::Trash` | 90 % | 4 % less than the next | Lost replicas of deleted files |
+//! | `bytes_beyond_trash_limit` | 94 % | Two chunks stay free | Keeping the trash |
 //! | `FillLimit::Ordinary` | 95 % | The data fits twice | New chunks and repairs |
 //! | `FillLimit::Reserve` | 98 % | | Steps that free space in the end |
 //! | `FillLimit::Capacity` | 100 % | | A new chunk that may use the reserve |
 //!
-//! The first two differ only on a store of less than four chunks. Its trash has to go as soon as it gets no
-//! new chunks of full size, but by that limit it could hardly ever be the target of a move.
+//! The first two differ only on a store of less than four chunks, which could otherwise hardly ever be the
+//! target of a move. The gap between the next two keeps a replica from being given up and made again in turn.
 //!
-//! Only the leader asks for `Uncrowded` and `Reserve`. The other limits decide the effect of log entries, so
+//! Only the leader asks for `Uncrowded`, `Reserve` and the limits of the trash. The other limits decide the effect of log entries, so
 //! changing them needs a new state machine version. Clients predict `Ordinary`, so `common` has its rule.
 
 use common::limits::{CHUNK_BYTES_MAX, FULL_PERMILLE, has_space};
 use common::wire::chunk_master::Register;
 
-/// Above this utilization, in thousandths, a store is crowded, and trash is deleted early.
+/// Above this utilization, in thousandths, a store is crowded.
 pub const CROWDED_PER_MILLE: u64 = 900;
+/// Above this utilization, in thousandths, the trash may have to leave a store. Its space is then free before the
+/// store would refuse new chunks.
+pub const TRASH_PER_MILLE: u64 = 940;
 /// The whole capacity of a store, in millionths.
 pub(crate) const FULL_PPM: u64 = 1_000_000;
 /// Steps that free space in the end may fill a store up to this share.
@@ -28,8 +33,10 @@ const RESERVE_LIMIT_PPM: u64 = FULL_PPM / 100 * 98;
 /// How full a new chunk, replica or strip may make a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FillLimit {
-    /// Up to the threshold at which trash is deleted early.
+    /// Up to the threshold at which a store is crowded.
     Uncrowded,
+    /// Well below the threshold at which the trash has to leave.
+    Trash,
     /// Up to the reserve for growing chunks: for new chunks, lost replicas and blocked writers.
     Ordinary,
     /// Nearly full: for steps that free more space than they take.
@@ -44,6 +51,10 @@ impl FillLimit {
     pub(crate) fn admits(self, capacity: u64, used: u64, bytes: u64) -> bool {
         match self {
             FillLimit::Uncrowded => used.saturating_add(bytes) <= uncrowded_bytes(capacity),
+            FillLimit::Trash => {
+                let gap = capacity / 1000 * (TRASH_PER_MILLE - CROWDED_PER_MILLE);
+                used.saturating_add(bytes).saturating_add(gap) <= trash_limit_bytes(capacity)
+            }
             FillLimit::Ordinary => has_space(capacity, used, bytes),
             FillLimit::Reserve => used_ppm(capacity, used.saturating_add(bytes)) <= RESERVE_LIMIT_PPM,
             FillLimit::Capacity => capacity.saturating_sub(used) >= bytes,
@@ -75,4 +86,13 @@ pub(super) fn excess_bytes_of(store: &Register) -> u64 {
 /// The use in bytes above which a store is crowded, if at least `free_bytes_min` have to stay free.
 fn crowded_above(capacity: u64, free_bytes_min: u64) -> u64 {
     (capacity / 1000 * CROWDED_PER_MILLE).min(capacity.saturating_sub(free_bytes_min))
+}
+
+/// The bytes that a store has to free until it may keep its trash in any case.
+pub(super) fn bytes_beyond_trash_limit(store: &Register) -> u64 {
+    store.used.saturating_sub(trash_limit_bytes(store.capacity))
+}
+
+fn trash_limit_bytes(capacity: u64) -> u64 {
+    (capacity / 1000 * TRASH_PER_MILLE).min(capacity.saturating_sub(2 * CHUNK_BYTES_MAX))
 }

@@ -51,7 +51,7 @@ impl Stores {
     /// Whether a server has any stores. All of them can pass to another server, for example when a host joins
     /// again with its disks and gets a new number.
     pub(crate) fn has_stores(&self, server: ServerId) -> bool {
-        self.values().any(|store| store.server == server)
+        self.of_server(server).next().is_some()
     }
 
     /// Whether a store's server is in maintenance at this time of the log.
@@ -84,7 +84,7 @@ impl Stores {
         self.all().filter(|(id, _)| !self.is_declared_lost(*id) && !self.is_drained(*id))
     }
 
-    /// Removes a store for good. The caller's earlier check with `may_forget_store` still holds, because a
+    /// Removes a store for good. The caller's earlier check with `Outlook::may_forget` still holds, because a
     /// store without a lease cannot become a replica.
     pub(crate) fn forget(&mut self, rules: Rules, store: StoreId) -> Answer<MasterReply> {
         require(rules.has(Feature::StoreDetails), Code::UnknownVersion, "")?;

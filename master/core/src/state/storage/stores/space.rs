@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The most data that can be stored with this many replicas, each in a different failure domain. `capacities`
 /// has the space of each domain.
-fn storable_bytes(capacities: &[u64], replicas: u64) -> u64 {
+pub(crate) fn storable_bytes(capacities: &[u64], replicas: u64) -> u64 {
     let fits = |bytes: u64| {
         let sum: u128 = capacities.iter().map(|capacity| u128::from(*capacity.min(&bytes))).sum();
         sum >= u128::from(bytes) * u128::from(replicas)
@@ -25,10 +25,24 @@ fn storable_bytes(capacities: &[u64], replicas: u64) -> u64 {
     low
 }
 
+/// The most data that placement accepts: with all replicas while enough servers have space, and then with fewer.
+fn granted_bytes(mut capacities: Vec<u64>, replicas: u64) -> u64 {
+    let mut granted: u64 = 0;
+    for replicas in (replicas.min(MIN_REPLICAS as u64)..=replicas).rev() {
+        let bytes = storable_bytes(&capacities, replicas);
+        capacities.iter_mut().for_each(|capacity| *capacity = capacity.saturating_sub(bytes));
+        granted = granted.saturating_add(bytes);
+    }
+    granted
+}
+
 /// Applies `storable_bytes` to the total and the free space.
 fn storable_space<K>(places: &BTreeMap<K, Space>, replicas: u64) -> Space {
-    let of =
-        |bytes: fn(&Space) -> u64| storable_bytes(&places.values().map(bytes).collect::<Vec<_>>(), replicas);
+    space_by_rule(places, |capacities| storable_bytes(&capacities, replicas))
+}
+
+fn space_by_rule<K>(places: &BTreeMap<K, Space>, rule: impl Fn(Vec<u64>) -> u64) -> Space {
+    let of = |bytes: fn(&Space) -> u64| rule(places.values().map(bytes).collect());
     Space { total: of(|space| space.total), free: of(|space| space.free) }
 }
 
@@ -57,6 +71,15 @@ impl Stores {
     /// The total and the free space for files with this many replicas and this policy, without quotas.
     pub(crate) fn space_for(&self, replicas: u64, policy: &Policy) -> Space {
         storable_space(&self.space_by(policy, |store| store.server), replicas)
+    }
+
+    /// The total and the free space that placement grants to files with this policy, without quotas. If servers are
+    /// full or down, the files get fewer replicas.
+    pub(crate) fn granted_space(&self, policy: &Policy) -> Space {
+        let replicas = self.replicas_for(policy);
+        space_by_rule(&self.space_by(policy, |store| store.server), |capacities| {
+            granted_bytes(capacities, replicas)
+        })
     }
 
     /// Like `space_for`, if each replica has a rack of its own. `None` if there are fewer racks than
@@ -106,7 +129,17 @@ impl Stores {
 
 #[cfg(test)]
 mod tests {
-    use super::storable_bytes;
+    use super::{granted_bytes, storable_bytes};
+
+    #[test]
+    fn a_full_server_costs_a_replica_and_no_space() {
+        assert_eq!(granted_bytes(vec![10, 10, 10], 3), 10);
+        assert_eq!(granted_bytes(vec![100, 100, 0], 3), 100);
+        assert_eq!(granted_bytes(vec![100, 60, 10], 3), 60);
+        assert_eq!(granted_bytes(vec![9, 9, 9, 9], 3), 12, "all replicas are made while they fit");
+        assert_eq!(granted_bytes(vec![100, 0, 0], 3), 0);
+        assert_eq!(granted_bytes(vec![100, 5], 1), 105);
+    }
 
     #[test]
     fn the_fullest_racks_limit_what_can_be_stored() {

@@ -16,7 +16,7 @@ fn members(d: &Driver, handle: ChunkHandle) -> Vec<StoreId> {
 }
 
 fn chunks_left(d: &Driver) -> Vec<u64> {
-    d.state.storage().store_drains().iter().map(|item| item.chunks).collect()
+    master_core::leader::Outlook::of_leases(&d.state).store_drains().iter().map(|item| item.chunks).collect()
 }
 
 #[test]

@@ -1,0 +1,113 @@
+//! Decides which server this is, if its disks disagree: after a move, some may be in the wrong machine, or even in the
+//! wrong cluster. The masters' last knowledge counts for more than the number of disks, or their order.
+
+use common::{ClusterId, ServerId};
+use std::cmp::Reverse;
+use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
+
+/// The server that a directory names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Owner {
+    pub cluster: ClusterId,
+    pub server: ServerName,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServerName {
+    Certified(ServerId),
+    /// In an open cluster, a server is known by its uuid.
+    Uuid(u128),
+}
+
+/// What the masters at the configured addresses say about a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Whereabouts {
+    /// The masters do not answer, belong to another cluster, or have removed the directory's server.
+    Foreign,
+    /// The masters accept its server, but do not say where its store was.
+    Unknown,
+    /// The masters accept its server, and the directory has no store yet. So its credential was put there on purpose.
+    New,
+    Located {
+        addr: SocketAddr,
+        server_live_at: Option<SocketAddr>,
+    },
+}
+
+/// The addresses that the stores of this process will have.
+#[derive(Clone, Debug)]
+pub struct Here {
+    pub ip: IpAddr,
+    /// Empty if the kernel chooses the ports.
+    pub ports: Range<u32>,
+}
+
+impl Here {
+    fn has(&self, addr: SocketAddr) -> bool {
+        addr.ip() == self.ip && (self.ports.is_empty() || self.ports.contains(&addr.port().into()))
+    }
+}
+
+/// The owner that this server is, out of those that its directories name. `None` while the masters accept none.
+pub fn choose_owner(dirs: &[(Owner, Whereabouts)], here: &Here) -> Option<Owner> {
+    let rank = |at: usize| {
+        let own = || dirs.iter().filter(|(owner, _)| *owner == dirs[at].0).map(|(_, found)| *found);
+        let is_elsewhere = own().any(
+            |found| matches!(found, Whereabouts::Located { server_live_at: Some(addr), .. } if !here.has(addr)),
+        );
+        let was_here = own().any(|found| match found {
+            Whereabouts::Located { addr, .. } => here.has(addr),
+            found => found == Whereabouts::New,
+        });
+        (!is_elsewhere, was_here, own().count(), Reverse(at))
+    };
+    let accepted = (0..dirs.len()).filter(|at| dirs[*at].1 != Whereabouts::Foreign);
+    accepted.max_by_key(|at| rank(*at)).map(|at| dirs[at].0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn addr(host: u8) -> SocketAddr {
+        ([10, 0, 0, host], 7100).into()
+    }
+
+    fn located(host: u8, live: Option<u8>) -> Whereabouts {
+        Whereabouts::Located { addr: addr(host), server_live_at: live.map(addr) }
+    }
+
+    /// The number of the server that host 2 takes itself for.
+    fn chosen(dirs: &[(u32, Whereabouts)]) -> Option<u32> {
+        let owner = |id| Owner { cluster: ClusterId(1), server: ServerName::Certified(ServerId(id)) };
+        let named = Vec::from_iter(dirs.iter().map(|(id, found)| (owner(*id), *found)));
+        let found = choose_owner(&named, &Here { ip: addr(2).ip(), ports: 7100..7103 })?;
+        dirs.iter().map(|(id, _)| *id).find(|id| owner(*id) == found)
+    }
+
+    #[test]
+    fn a_host_stays_the_server_that_it_was() {
+        let stray = (1, located(1, None));
+        assert_eq!(chosen(&[stray, (2, located(2, None))]), Some(2));
+        assert_eq!(chosen(&[stray, stray, (2, located(2, None))]), Some(2));
+        assert_eq!(chosen(&[stray, (4, Whereabouts::New)]), Some(4));
+    }
+
+    #[test]
+    fn a_host_with_a_new_address_is_no_server_that_runs_elsewhere() {
+        assert_eq!(chosen(&[(1, located(8, Some(1))), (2, located(9, None))]), Some(2));
+        assert_eq!(chosen(&[(1, located(8, None)), (2, located(9, None))]), Some(1));
+        assert_eq!(
+            chosen(&[(1, Whereabouts::Unknown), (2, located(9, None)), (2, located(9, None))]),
+            Some(2)
+        );
+    }
+
+    #[test]
+    fn disks_of_another_cluster_do_not_count() {
+        let foreign = (1, Whereabouts::Foreign);
+        assert_eq!(chosen(&[foreign, foreign, (2, Whereabouts::Unknown)]), Some(2));
+        assert_eq!(chosen(&[foreign, (2, Whereabouts::Foreign)]), None);
+    }
+}
