@@ -198,6 +198,11 @@ pub const DRILLS: &[Drill] = &[
         DrillKind::Stampede,
         "300 clients and 64 listings at masters with a tenth of a core; kill -9 of two, which are back after 4 s",
     ),
+    drill(
+        "three-hosts",
+        DrillKind::ThreeHosts,
+        "one of six disks fails in a cluster that is 60 % full, and is replaced; then two disks are swapped",
+    ),
     drill("store-lost", DrillKind::StoreLost, "a chunkserver is killed and never comes back"),
     drill(
         "coded-server-kill",
@@ -409,6 +414,7 @@ pub fn run<'a>(
                 DrillKind::Coded(fault) => coded::run(fault, setup, &mut outcome).await,
                 DrillKind::Sick(fault) => sick::run(fault, setup, &mut outcome).await,
                 DrillKind::BusyDisks => disk_faults::busy::run(setup, &mut outcome).await,
+                DrillKind::ThreeHosts => disk_faults::three_hosts::run(setup, &mut outcome).await,
                 DrillKind::Overload(bottleneck) => overload::run(bottleneck, setup, &mut outcome).await,
                 DrillKind::Stampede => stampede::run(setup, &mut outcome).await,
                 DrillKind::AgedCluster => aged::run(setup, &mut outcome).await,

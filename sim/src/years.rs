@@ -6,6 +6,7 @@
 mod checks;
 mod cluster;
 mod tenants;
+pub mod verdicts;
 
 use crate::run::{Failure, catch_panic};
 use cluster::{Cluster, DiskCondition};

@@ -4,6 +4,7 @@
 //! enough.
 
 pub(super) mod busy;
+pub(super) mod three_hosts;
 
 use super::disk::LoopDisk;
 use super::faults::{SLOW_DETECTION_TIME, wait_until_repaired};

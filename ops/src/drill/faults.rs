@@ -48,6 +48,7 @@ pub(super) enum DrillKind {
     Stampede,
     ClientKill,
     StoreLost,
+    ThreeHosts,
     FullDisk,
     AppendStorm,
     ManyChunks,

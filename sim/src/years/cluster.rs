@@ -333,7 +333,11 @@ impl Cluster {
     /// Purges trash as the leader does, for directories over their quota and for nearly full stores.
     pub fn reclaim(&mut self) {
         let claimed_ns = report_cutoff_ns(self.now.0, u64::MAX);
-        let for_stores = self.crowded.run_round(self.state.contents(), claimed_ns).reclaim;
+        let found = self.crowded.run_round(self.state.contents(), claimed_ns);
+        let for_stores = found.reclaim;
+        for command in found.spared_replicas {
+            self.apply(command);
+        }
         for reclaim in self.state.namespace().reclaim_for_quotas(claimed_ns).into_iter().chain(for_stores) {
             self.apply(Command::Reclaim(reclaim));
         }

@@ -1,6 +1,7 @@
 //! The lives of uneven clusters, with many seeds.
 
 use crate::seeds::seeds;
+use common::wire::health::outlook::Impact;
 use sim::years::{Stats, run};
 
 const SEEDS: u64 = 40;
@@ -37,5 +38,35 @@ fn chunks_get_to_their_places_safely_and_stay_there() {
             all.intra_server_moves > 0 && all.erasure_jobs > 0 && all.refused_creates > 0,
             "some kind of event is lacking: {all:?}"
         );
+    }
+}
+
+#[test]
+fn each_answer_about_the_loss_of_a_part_comes_true() {
+    let seeds = seeds(1000);
+    let check = |seed| {
+        sim::years::verdicts::run(seed).unwrap_or_else(|failure| {
+            failure.trace.iter().for_each(|line| eprintln!("{line}"));
+            panic!("seed {seed}: {}", failure.message)
+        })
+    };
+    let answers: Vec<_> = seeds.map(check).collect();
+    for words in [
+        "go on",
+        "be lost",
+        "no reliable",
+        "not written",
+        "no new chunk",
+        "fits",
+        "disk space",
+        "another server",
+    ] {
+        let has_them = |impact: &&Impact| {
+            (Impact { has_majority: true, ..(*impact).clone() }.effect() + &impact.repair_text())
+                .contains(words)
+        };
+        let count = answers.iter().filter(has_them).count();
+        println!("{count} answers say `{words}`");
+        assert!(count > 0 || answers.len() < 100);
     }
 }
