@@ -86,11 +86,11 @@ impl WaitReason {
             WaitReason::NeedsUpgrade => "a chunkserver with a replica needs an upgrade".into(),
             WaitReason::FewReplicas(code) => format!("{code} needs more space than their replicas, or as much"),
             WaitReason::NoPlacement(code, StoreShortage::Servers) => {
-                format!("{code} needs {} servers that are up, with space and a current build", code.strips())
+                format!("{code} needs {} servers that are up and not in maintenance, with space and a current build", code.strips())
             }
             WaitReason::NoPlacement(code, StoreShortage::Racks) => {
                 format!(
-                    "{code} needs {} servers of which at most {} share a rack",
+                    "{code} needs {} servers that are up and not in maintenance, of which at most {} share a rack",
                     code.strips(),
                     code.parity()
                 )

@@ -9,6 +9,7 @@ mod majority;
 mod removal;
 mod repair_space;
 mod stops;
+mod under_way;
 
 pub use majority::Majority;
 

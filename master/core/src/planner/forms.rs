@@ -40,7 +40,10 @@ impl Planner<'_> {
         let rack_max = strips_per_rack_max(code, self.stores.racks_in_use(case.label));
         let mut lack = StoreShortage::Servers;
         for fill in [FillLimit::Ordinary, FillLimit::Reserve] {
-            let fit = |store: &Store| if store.is_suspected { Fit::No } else { store.fit(bytes, fill) };
+            // Coding can wait, so it uses no store that may be gone soon.
+            let fit = |store: &Store| {
+                if store.is_suspected || store.is_promised { Fit::No } else { store.fit(bytes, fill) }
+            };
             let candidates = CandidateStores::new(case, case.chunk.replica_set.into(), fit);
             let chosen = candidates.choose(count, [rack_max]);
             if chosen.count() == count {

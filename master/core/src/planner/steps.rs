@@ -4,6 +4,7 @@
 use super::targets::Purpose;
 use super::{BlockReason, ChunkPlanner, Flaw, Step, forms};
 use crate::ChunkStores;
+use crate::state::storage::placement::replicas_apart_from_promised;
 use crate::state::storage::stores::fullness::FillLimit;
 use common::{Code, StoreId};
 use std::cmp::Reverse;
@@ -122,7 +123,17 @@ impl ChunkPlanner<'_> {
                 self.is_in_label(*id),
             ];
             let crowding = self.spread(others(*id)).crowding;
-            (may_stay, crowding, *id == self.chunk.primary, Reverse(store.ppm_without(0)))
+            let unpromised = others(*id).filter(|id| !self.stores[*id].is_promised).count();
+            let lacking =
+                replicas_apart_from_promised(self.holders.full_redundancy()).saturating_sub(unpromised);
+            (
+                may_stay,
+                lacking,
+                crowding,
+                !store.is_promised,
+                *id == self.chunk.primary,
+                Reverse(store.ppm_without(0)),
+            )
         };
         let surplus = self.members().filter(leaves_enough).min_by_key(need);
         surplus.map(|id| Step::Remove(vec![id])).ok_or(BlockReason::ReplicaDown)

@@ -408,18 +408,26 @@ impl<'a> CandidateStores<'a> {
     }
 
     /// Chooses up to `count` stores on distinct servers. `rack_limits` are limits on the stores per rack,
-    /// tried in order until enough are chosen.
+    /// tried in order until enough are chosen. As for a new chunk, promised stores come last if it would depend on them.
     pub(super) fn choose(
         &self,
         count: usize,
-        rack_limits: impl IntoIterator<Item = usize>,
+        rack_limits: impl IntoIterator<Item = usize> + Clone,
     ) -> CandidateStores<'a> {
         let mut chosen: Vec<(StoreId, &Store, Fit)> = vec![];
-        for rack_max in rack_limits {
+        let promised_limits = [count.saturating_sub(replicas_apart_from_promised(count)), count];
+        let with_racks =
+            |promised_max| rack_limits.clone().into_iter().map(move |racks| (promised_max, racks));
+        for (promised_max, rack_max) in promised_limits.into_iter().flat_map(with_racks) {
+            if chosen.len() == count {
+                break;
+            }
             for candidate @ (_, store, _) in &self.0 {
                 let in_rack = chosen.iter().filter(|(_, other, _)| other.rack == store.rack).count();
                 let is_alone = chosen.iter().all(|(_, other, _)| other.server != store.server);
-                if chosen.len() < count && in_rack < rack_max && is_alone {
+                let is_spared = store.is_promised
+                    && chosen.iter().filter(|(_, other, _)| other.is_promised).count() >= promised_max;
+                if chosen.len() < count && in_rack < rack_max && is_alone && !is_spared {
                     chosen.push(*candidate);
                 }
             }

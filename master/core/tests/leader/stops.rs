@@ -274,3 +274,16 @@ fn a_maintenance_costs_new_chunks_no_rack() {
         assert!((0..10).all(|n| cluster.chunk(&format!("/{n}")).members.contains(&StoreId(4))));
     }
 }
+
+#[test]
+fn a_stop_is_not_promised_while_a_chunk_that_will_need_the_server_is_on_its_way() {
+    for (replication, cost) in [(2, Avoidable), (3, Nothing)] {
+        let mut cluster = with_replication(4, replication);
+        let config = cluster.chunk("/f");
+        let target = (1..=4).map(StoreId).find(|id| !config.members.contains(id)).unwrap();
+        let replaces = config.members.iter().copied().find(|id| *id != config.primary);
+        assert_eq!(verdict(&cluster, target).cost, Nothing);
+        cluster.apply(Command::Copy { handle: config.handle, epoch: config.epoch, target, replaces });
+        assert_eq!(verdict(&cluster, target).cost, cost);
+    }
+}

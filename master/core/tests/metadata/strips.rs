@@ -472,3 +472,34 @@ fn replaced_strips_are_deleted_while_a_strip_or_replica_is_lacking() {
     let two_of_three = JobPlan::Decode { stores: stores[..2].to_vec(), is_urgent: true };
     assert_eq!(stores_freed_by(&mut c, two_of_three).len(), 6);
 }
+
+fn begin_maintenance(d: &mut Driver, store: StoreId) {
+    let server = d.state.storage().store(store).expect("it exists").server;
+    d.mutate(Mutation::Maintain { server, ms: 600_000 });
+}
+
+#[test]
+fn coding_waits_for_a_server_in_maintenance() {
+    let mut d = with_racks(&["r"; 6]);
+    add_file(&mut d, "/f", LENGTH);
+    set_policy(&mut d, "/", "4+2");
+    assert_eq!(search(&d.state, OLD).0.len(), 1);
+    begin_maintenance(&mut d, StoreId(6));
+    let (jobs, waits) = search(&d.state, OLD);
+    assert!(jobs.is_empty() && waits[0].contains("maintenance"), "{jobs:?} {waits:?}");
+}
+
+#[test]
+fn decoded_replicas_do_not_depend_on_servers_in_maintenance() {
+    let mut d = with_racks(&["a", "a", "a", "a", "b", "c"]);
+    let replicas = add_file(&mut d, "/f", LENGTH);
+    let mut c = Converting::begin(d, replicas, "2+2");
+    c.build(0..4);
+    c.ask_for_switch().unwrap();
+    c.report(c.d.state.storage().config(c.replicas.handle).unwrap().primary, JobReport::TakenOver);
+    [5, 6].into_iter().for_each(|store| begin_maintenance(&mut c.d, StoreId(store)));
+    c.d.mutate(Mutation::SetErasure { path: "/".into(), policy: Some(ErasurePolicy::Off) });
+    let job = search(&c.d.state, OLD).0.pop();
+    let Some(Command::Recode { plan: JobPlan::Decode { stores, .. }, .. }) = job else { panic!("{job:?}") };
+    assert_eq!((stores.len(), stores.iter().filter(|store| store.0 >= 5).count()), (3, 1));
+}

@@ -74,7 +74,13 @@ impl Outlook<'_> {
         let at_risk = impact.lost + impact.unreadable + impact.unwritable;
         let is_up = own.iter().any(|id| stores.is_up(*id));
         if at_risk == 0 && impact.takes_new_chunks {
-            return Ok(StopVerdict { is_up, chunks, ..free });
+            let chunks_at_risk = self.chunks_about_to_need(&own);
+            if chunks_at_risk == 0 {
+                return Ok(StopVerdict { is_up, chunks, ..free });
+            }
+            let why =
+                format!("{chunks_at_risk} of the chunks that are being moved or coded now will need it");
+            return Ok(StopVerdict { is_up, chunks, chunks_at_risk, cost: StopCost::Avoidable, why, ..free });
         }
 
         let lack = match at_risk {

@@ -269,3 +269,28 @@ fn health_names_a_label_whose_stores_are_full() {
     d.apply(Command::Usage { stores: vec![(StoreId(1), CAPACITY, CAPACITY)] });
     assert!(full(&d).unwrap()[0].starts_with("label ssd: 0 of "));
 }
+
+#[test]
+fn a_surplus_replica_leaves_the_server_in_maintenance() {
+    for promised in 1..=3 {
+        let mut d = with_racks(&["a", "b", "c"], 3, "");
+        let handle = add_chunk(&mut d);
+        let server = d.state.storage().store(StoreId(promised)).unwrap().server;
+        d.mutate(Mutation::Maintain { server, ms: 600_000 });
+        adopt(&mut d, handle, 2);
+        assert_eq!(follow_plan(&mut d, handle).0, Vec::from_iter((1..=3).filter(|id| *id != promised)));
+    }
+}
+
+#[test]
+fn a_surplus_replica_stays_in_a_crowded_rack_if_promised_stops_need_it() {
+    let mut d = with_racks(&["a", "a", "b", "c"], 4, "");
+    let handle = add_chunk(&mut d);
+    for promised in [3, 4].map(StoreId) {
+        let server = d.state.storage().store(promised).unwrap().server;
+        d.mutate(Mutation::Maintain { server, ms: 600_000 });
+    }
+    adopt(&mut d, handle, 3);
+    let (stores, _) = follow_plan(&mut d, handle);
+    assert_eq!((stores.len(), &stores[..2]), (3, &[1, 2][..]));
+}
