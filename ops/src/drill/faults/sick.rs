@@ -212,7 +212,7 @@ impl Round<'_> {
         let _leader = clocks::shift(self.home, self.cluster.pid(&name).context("the leader does not run")?)?;
         let _victim = clocks::shift(self.home, self.worker_pid()?)?;
         self.writer.write_all(self.outcome).await?;
-        self.expect_problem(ProblemCode::ClocksDiffer, "the leader").await?;
+        self.expect_problem(ProblemCode::ClocksDiffer, &format!("{name} at ")).await?;
         clocks::check_new_directory(&self.client).await
     }
 
