@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 const SLOW_DISK_WARN_AFTER: Duration = Duration::from_secs(3);
 /// How long the masters have to say where a store was.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause before masters that accept none of the directories are asked again.
+/// The pause before masters that have not settled the owner are asked again.
 const LOCATE_PAUSE: Duration = Duration::from_secs(1);
 
 /// To which cluster and server the directories belong.
@@ -81,8 +81,20 @@ impl Records {
     }
 
     async fn whereabouts(&self, cluster: ClusterId, configured: &[String]) -> Whereabouts {
+        let addrs = [configured, &self.masters].concat();
+        let found = self.ask_masters(cluster, addrs.clone()).await;
+        if found != Whereabouts::Unanswered {
+            return found;
+        }
+        // A search for the leader hides refusals for as long as one address is silent, and that master may be gone for good.
+        let each = join_all(addrs.into_iter().map(|addr| self.ask_masters(cluster, vec![addr]))).await;
+        let answers = each.into_iter().filter(|found| *found != Whereabouts::Unanswered);
+        answers.min_by_key(|found| *found == Whereabouts::Foreign).unwrap_or(Whereabouts::Unanswered)
+    }
+
+    async fn ask_masters(&self, cluster: ClusterId, addrs: Vec<String>) -> Whereabouts {
         let credentials = OwnCredential::new(self.intact_credential().cloned()).to_masters;
-        let masters = credential::masters(cluster, credentials, [configured, &self.masters].concat());
+        let masters = credential::masters(cluster, credentials, addrs);
         let store = self.dir_owner().filter(|owner| owner.has_store_id);
         let request = StoreRequest::FindStore { uuid: store.map_or(0, |owner| owner.uuid) };
         let refusal = match ask(&masters, &request, LOCATE_TIMEOUT).await {
@@ -90,12 +102,15 @@ impl Records {
                 return Whereabouts::Located { addr, server_live_at };
             }
             Ok(StoreReply::Refused { refusal, .. }) | Err(Unanswered::Refused(refusal)) => refusal,
-            _ => return Whereabouts::Foreign,
+            Ok(_) | Err(Unanswered::Late { .. }) => return Whereabouts::Unanswered,
         };
         match refusal.code {
             Code::NoSuchStore if store.is_none() => Whereabouts::New,
             // The store has passed to another server, or the masters are of an earlier build, or being recovered.
             Code::NoSuchStore | Code::NotInSession | Code::BadBody | Code::Unexpected => Whereabouts::Unknown,
+            Code::NotLeader | Code::Unavailable | Code::Deadline | Code::Busy | Code::Shutdown => {
+                Whereabouts::Unanswered
+            }
             _ => Whereabouts::Foreign,
         }
     }
@@ -186,18 +201,13 @@ async fn confirmed_owner(all: &[Records], config: &Config) -> Option<Owner> {
     let first_port = u32::from(config.port);
     let ports = if first_port == 0 { 0..0 } else { first_port..first_port + config.data.len() as u32 };
     let here = Here { ip: config.bind, ports };
-    let ask_all = async || {
+    let mut reminder = LogThrottle::default();
+    loop {
         let asked = named
             .iter()
             .map(async |(owner, dir)| (*owner, dir.whereabouts(owner.cluster, &config.masters).await));
-        choose_owner(&join_all(asked).await, &here)
-    };
-    let mut reminder = LogThrottle::default();
-    loop {
-        // Masters that have come up during the first round have answered only for some of the directories.
-        if ask_all().await.is_some()
-            && let Some(owner) = ask_all().await
-        {
+        let answers = join_all(asked).await;
+        if let Some(owner) = choose_owner(&answers, &here) {
             tracing::warn!(
                 ?owner,
                 "the disks name different servers; the masters have settled which one this is"
@@ -206,6 +216,7 @@ async fn confirmed_owner(all: &[Records], config: &Config) -> Option<Owner> {
         }
         if reminder.is_due(now()) {
             tracing::warn!(
+                ?answers,
                 "the disks name different servers or clusters: waiting for masters that accept one of them"
             );
         }

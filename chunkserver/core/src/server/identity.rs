@@ -23,7 +23,9 @@ pub enum ServerName {
 /// What the masters at the configured addresses say about a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Whereabouts {
-    /// The masters do not answer, belong to another cluster, or have removed the directory's server.
+    /// No master has answered in time. They may be busy, so this says nothing about the directory.
+    Unanswered,
+    /// The masters belong to another cluster, or have removed the directory's server.
     Foreign,
     /// The masters accept its server, but do not say where its store was.
     Unknown,
@@ -49,8 +51,12 @@ impl Here {
     }
 }
 
-/// The owner that this server is, out of those that its directories name. `None` while the masters accept none.
+/// The owner that this server is, out of those that its directories name. `None` while the masters accept none, and
+/// while any answer is missing, since that one could decide.
 pub fn choose_owner(dirs: &[(Owner, Whereabouts)], here: &Here) -> Option<Owner> {
+    if dirs.iter().any(|(_, found)| *found == Whereabouts::Unanswered) {
+        return None;
+    }
     let rank = |at: usize| {
         let own = || dirs.iter().filter(|(owner, _)| *owner == dirs[at].0).map(|(_, found)| *found);
         let is_elsewhere = own().any(
@@ -102,6 +108,13 @@ mod tests {
             chosen(&[(1, Whereabouts::Unknown), (2, located(9, None)), (2, located(9, None))]),
             Some(2)
         );
+    }
+
+    #[test]
+    fn nothing_is_chosen_while_an_answer_is_missing() {
+        let stray = (1, located(1, None));
+        assert_eq!(chosen(&[stray, (2, Whereabouts::Unanswered)]), None);
+        assert_eq!(chosen(&[stray, stray, (2, Whereabouts::Unknown), (2, Whereabouts::Unanswered)]), None);
     }
 
     #[test]
