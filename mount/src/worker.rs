@@ -207,16 +207,16 @@ impl Worker {
         let mut served = client::task::spawn_blocking(move || session.run());
         self.link.send(link::SERVING, "", &[]).unwrap_or_else(|error| self.exit(Err(error)));
 
-        loop {
+        let is_unmounted = loop {
             let command = tokio::select! {
                 served = &mut served => match served.map_err(io::Error::other).flatten() {
-                    Ok(()) => break,
+                    Ok(()) => break true,
                     failed => self.exit(failed),
                 },
                 command = commands.recv() => command.unwrap_or(link::STOP),
             };
             match command {
-                link::STOP => break,
+                link::STOP => break false,
                 link::FLUSH_EAGERLY => {
                     _ = tasks.spawn(client::task::boxed(flush_periodically(client.clone())))
                 }
@@ -234,10 +234,17 @@ impl Worker {
                 },
                 _ => {}
             }
-        }
+        };
 
         drop(tasks);
-        mount.shut_down().await
+        let flushed = mount.shut_down().await;
+        // No write may follow the return of a lock. Locks that are not returned expire, and their writes are fenced.
+        if is_unmounted
+            || mount.locks().table().has_lease() && hand_over::end_requests(&mount, &admission).await
+        {
+            mount.locks().end_lease().await;
+        }
+        flushed
     }
 
     /// Ends the process, and leaves the mount to the next worker. Nothing may be dropped: records would leave

@@ -391,6 +391,10 @@ impl LockTable {
         self.state().lease = Some(Lease::begin(&self.journal, holder, requested_at));
     }
 
+    pub fn has_lease(&self) -> bool {
+        self.state().lease.is_some()
+    }
+
     pub(super) fn end_lease(&self) -> Option<ClientId> {
         let mut state = self.state();
         let holder = state.lease.as_ref()?.holder();

@@ -47,6 +47,11 @@ pub async fn quiesce<'a>(mount: &Arc<Mount>, admission: &'a Admission) -> Result
     })
 }
 
+/// Admits no request ever again, and saves what the last ones have written. Returns whether that was possible.
+pub async fn end_requests(mount: &Arc<Mount>, admission: &Admission) -> bool {
+    try_quiesce(mount, admission, DRAIN_TIMEOUT_MAX).await.map(std::mem::forget).is_ok()
+}
+
 async fn try_quiesce<'a>(
     mount: &Arc<Mount>,
     admission: &'a Admission,

@@ -80,6 +80,8 @@ fn locks_outlive_a_leader_and_end_with_their_machine() {
 
     // One mount is killed, one is stopped for a while. Their locks are released when their lease has ended.
     let began = Instant::now();
+    // A worker that notices the end of its keeper before it is killed itself would return its locks.
+    kill_process(Pid::from_raw(worker_of(&dies.process) as i32).unwrap(), Signal::STOP).unwrap();
     dies.process.kill().unwrap();
     dies.process.wait().unwrap();
     let stopped = Stopped::new(Pid::from_raw(worker_of(&sleeps.process) as i32).unwrap());

@@ -1,16 +1,17 @@
 //! How mounts end or fail: by `umount`, by signals, and without masters.
 
-use super::workers::{restart, state};
+use super::workers::{restart, small_cluster, state};
 use crate::support::cairn;
 use crate::support::mounted_cluster::{MountedCluster, is_mounted, unmount, worker_of};
 use crate::support::needs::{Need, require};
 use crate::support::wait::until;
 use ops::cluster::signal;
-use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, kill_process, pidfd_getfd, pidfd_open};
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::unix::fs::symlink;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 
 fn run(program: &str, args: &[&std::ffi::OsStr]) {
@@ -138,6 +139,35 @@ fn signals_end_mounts_and_options_count() {
     assert!(began.elapsed() < Duration::from_secs(25), "the option limits the wait to three seconds");
     unmount(&impatient.point);
     m.cluster.start("m1").unwrap();
+}
+
+#[test]
+fn a_mount_that_is_stopped_sends_each_accepted_write_before_it_returns_its_locks() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&[]);
+    let mut stopped = m.again("stopped", &[]);
+    let mut file = File::create(stopped.point.join("log")).unwrap();
+    file.lock().unwrap();
+
+    let accepted = AtomicU64::new(0);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while file.write_all(b"x").is_ok() {
+                accepted.fetch_add(1, Relaxed);
+            }
+        });
+        let keeper = Pid::from_child(&stopped.process);
+        until("the program does not write", || accepted.load(Relaxed) > 100);
+        kill_process(keeper, Signal::TERM).unwrap();
+        until("the cluster is still mounted", || !is_mounted(&stopped.point));
+        kill_process(keeper, Signal::INT).unwrap();
+    });
+
+    assert!(stopped.process.wait().unwrap().success());
+    File::open(m.at("log")).unwrap().lock().unwrap();
+    assert_eq!(m.runtime.block_on(m.client.read("/log")).unwrap().len() as u64, accepted.into_inner());
 }
 
 #[test]
