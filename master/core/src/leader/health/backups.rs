@@ -1,6 +1,7 @@
 //! Finds out that the scheduled backups of the metadata have stopped.
 
-use super::{Finding, LeaderView, problem};
+use super::findings::problem;
+use super::{Finding, LeaderView};
 use crate::Metadata;
 use common::problem::ProblemCode;
 use common::units::format_age;

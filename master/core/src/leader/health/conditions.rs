@@ -1,8 +1,9 @@
 //! What stores have told the leader about themselves: why they are out of service, and their faults
 //! of the last day. Each store saves its list of faults, and brings it to the next leader.
 
+use super::corruption::CORRUPT_COPIES_MAX;
 use super::flapping::server_of_outage;
-use super::{CORRUPT_COPIES_MAX, CORRUPTION_WINDOW_MS, LeaderView};
+use super::{CORRUPTION_WINDOW_MS, LeaderView};
 use crate::Metadata;
 use common::problem::{ProblemCode, Subject};
 use common::wire::chunk_master::condition::{Fault, FaultRecord, OutageCause, StoreCondition};

@@ -2,7 +2,8 @@
 //! servers have addresses that only their own machine reaches. An administrator can accept the size of a
 //! small cluster.
 
-use super::{Finding, HealthCheck, LeaderView, problem, short_list};
+use super::findings::problem;
+use super::{Finding, HealthCheck, LeaderView, short_list};
 use crate::ChunkStores;
 use crate::leader::outlook::hosts::host_of;
 use crate::state::storage::stores::AcceptedClusterSize;

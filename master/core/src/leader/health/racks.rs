@@ -1,6 +1,8 @@
 //! Finds the labels in use whose replicas have to share racks, because their racks are too few or too full.
 
-use super::{Finding, HealthCheck, LeaderView, is_low_space, problem, short_list};
+use super::findings::problem;
+use super::space::is_low_space;
+use super::{Finding, HealthCheck, LeaderView, short_list};
 use common::StoreId;
 use common::limits::REPLICATION_DEFAULT;
 use common::problem::ProblemCode;

@@ -1,6 +1,7 @@
 //! Finds mirrors that lag and transfers that have stopped, and warns before no snapshot can be taken any more.
 
-use super::{Finding, Item, LeaderView, problem};
+use super::findings::problem;
+use super::{Finding, Item, LeaderView};
 use crate::Metadata;
 use common::FileId;
 use common::limits::SNAPSHOTS_MAX;
