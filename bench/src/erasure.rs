@@ -88,7 +88,7 @@ impl Bench {
 
     /// Writes both files, and measures the conversion of one to erasure coding.
     async fn convert(&self) -> anyhow::Result<()> {
-        self.client.set_policy(b"/", Policy { trash: Some(false), ..Policy::default() }).await?;
+        self.client.admin().set_policy(b"/", Policy { trash: Some(false), ..Policy::default() }).await?;
         self.client.mkdir(ARCHIVE_DIR, false, 0o755).await?;
         for path in [REPLICATED_FILE, CODED_FILE] {
             let mut file = self.client.put(path);
@@ -179,7 +179,7 @@ impl Bench {
     async fn delete_replicas(&self) -> anyhow::Result<()> {
         self.client.truncate(REPLICATED_FILE, 0).await?;
         let began = Instant::now();
-        while self.client.status().await?.chunks > self.file_bytes / CHUNK_BYTES_MAX {
+        while self.client.admin().status().await?.chunks > self.file_bytes / CHUNK_BYTES_MAX {
             ensure!(began.elapsed() < DELETED_WITHIN, "the masters keep the chunks of an empty file");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -188,13 +188,13 @@ impl Bench {
 
     async fn move_strips(&self) -> anyhow::Result<()> {
         let (store, bytes) = self.store_with_most_data().await?;
-        let stores = self.client.stores().await?;
+        let stores = self.client.admin().stores().await?;
         let server = stores.iter().find(|info| info.store == store).context("the store is unknown")?.server;
         self.drop_page_cache()?;
         let before = self.disk_io_when_settled().await?;
-        self.client.drain(server, true).await?;
+        self.client.admin().drain(server, true).await?;
         self.print_reads("moved", before, store, bytes).await?;
-        Ok(self.client.drain(server, false).await?)
+        Ok(self.client.admin().drain(server, false).await?)
     }
 
     async fn rebuild_strips(&mut self) -> anyhow::Result<()> {

@@ -94,7 +94,7 @@ impl Bench {
         let mut cluster = Cluster::open(&home.path().join("cluster"), &spec, binary)?;
         cluster.start_all()?;
         let client = cluster.wait_until_healthy().await?;
-        client.set_policy(b"/", Policy { trash: Some(false), ..Policy::default() }).await?;
+        client.admin().set_policy(b"/", Policy { trash: Some(false), ..Policy::default() }).await?;
         client.write(OVERWRITTEN_FILE, &[0; 4096]).await?;
         Ok(Bench { cluster, spec, client, json, _home: home })
     }
@@ -116,7 +116,7 @@ impl Bench {
         file.finish(0o644, 0, false).await?;
 
         let failed = self.cluster.store("cs1")?.context("cs1 has no store")?;
-        let known = self.client.stores().await?.len();
+        let known = self.client.admin().stores().await?.len();
         self.cluster.stop_server("cs1")?;
         self.cluster.add_chunkserver(&self.spec, &self.client).await?;
         let replacement = self.wait_for_new_store(known).await?;
@@ -137,7 +137,7 @@ impl Bench {
 
     /// Starts a chunkserver again with a second disk. Returns the new store.
     async fn add_disk(&mut self, name: &str) -> anyhow::Result<StoreId> {
-        let known = self.client.stores().await?.len();
+        let known = self.client.admin().stores().await?.len();
         self.cluster.stop_server(name)?;
         std::fs::create_dir(self.cluster.dir().join(name).join("second"))?;
         self.cluster.configure(name, "data", r#"["data", "second"]"#)?;
@@ -149,7 +149,7 @@ impl Bench {
     async fn wait_for_new_store(&self, known: usize) -> anyhow::Result<StoreId> {
         let began = Instant::now();
         loop {
-            if let Some(new) = self.client.stores().await?.get(known) {
+            if let Some(new) = self.client.admin().stores().await?.get(known) {
                 return Ok(new.store);
             }
             ensure!(began.elapsed() < TIMEOUT, "a new disk does not register");

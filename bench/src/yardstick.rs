@@ -30,11 +30,11 @@ pub(crate) struct ClusterFacts {
 impl ClusterFacts {
     pub async fn fetch(config: &Config) -> anyhow::Result<ClusterFacts> {
         let client = Client::connect(config.clone()).await?;
-        let mut stores = client.stores().await?;
+        let mut stores = client.admin().stores().await?;
         stores.retain(|store| store.up);
         let servers = BTreeSet::from_iter(stores.iter().map(|store| store.server));
         let hosts = BTreeSet::from_iter(stores.iter().map(|store| store.addr.ip()));
-        let masters = client.status().await?.masters.len();
+        let masters = client.admin().status().await?.masters.len();
         let description = format!(
             "{}: {}, {} with {} on {}",
             client.cluster_id(),
@@ -52,7 +52,7 @@ impl ClusterFacts {
         }
         common::cold::sort_by(&mut times, f64::total_cmp);
 
-        let policy = client.policy(client.directory()).await?;
+        let policy = client.admin().policy(client.directory()).await?;
         client.close().await;
         Ok(ClusterFacts {
             description,

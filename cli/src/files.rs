@@ -303,7 +303,7 @@ async fn rm(client: &Client, recursive: bool, force: bool, typed: &OsStr) -> any
 }
 
 async fn df(client: &Client, dir: &[u8], json: bool) -> anyhow::Result<()> {
-    let space = client.space(dir).await?;
+    let space = client.admin().space(dir).await?;
     let space =
         space.context("the masters are of an earlier build; `cairn admin servers` shows their disks")?;
     let total = space.total;

@@ -18,11 +18,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     client.write("/tour/report", "draft").await?;
 
     // A snapshot keeps the old contents readable below `.snapshot`.
-    client.take_snapshot(b"/tour", b"monday").await?;
+    client.admin().take_snapshot(b"/tour", b"monday").await?;
     client.write("/tour/report", "final").await?;
     assert_eq!(client.read("/tour/report").await?, b"final");
     assert_eq!(client.read("/tour/.snapshot/monday/report").await?, b"draft");
-    client.delete_snapshot(b"/tour", b"monday").await?;
+    client.admin().delete_snapshot(b"/tour", b"monday").await?;
 
     // Many writers can append to one file without a lock, also from different machines.
     tokio::try_join!(log_steps(&client, "ada"), log_steps(&client, "grace"))?;

@@ -1,8 +1,7 @@
 //! Requests of administrators: masters, stores, replicas, quotas, snapshots, members, keys and backups. This
 //! folder has no state, and may import all others.
 //!
-//! Each file has the calls of one subject. Those of version 0.5 are methods of `Client`, where programs rely
-//! on them. All others are methods of `Admin`.
+//! Each file has the methods of `Admin` for one subject.
 
 pub(crate) mod activity;
 pub(crate) mod adoption;
@@ -11,6 +10,7 @@ mod caps;
 pub(crate) mod certificates;
 pub(crate) mod directories;
 pub(crate) mod health;
+mod locks;
 pub(crate) mod masters;
 pub(crate) mod probe;
 pub(crate) mod replicas;
@@ -22,15 +22,24 @@ pub(crate) mod tiers;
 
 use crate::Client;
 
-/// Calls for administrators, from [`Client::admin`]. Those that version 0.5 had, such as [`Client::status`],
-/// are methods of [`Client`] itself.
+/// Calls for administrators, from [`Client::admin`].
+///
+/// | Task | Start with |
+/// |---|---|
+/// | Keep snapshots | [`Self::take_snapshot`], [`Self::snapshots`], [`Self::delete_snapshot`], [`Self::differences`] |
+/// | Limit space and load | [`Self::usage`], [`Self::set_quota`], [`Self::set_cap`] |
+/// | Choose redundancy and tiers | [`Self::set_policy`], [`Self::set_erasure`], [`Self::set_cold_policy`] |
+/// | Monitor the cluster | [`Self::health_report`], [`Self::status`], [`Self::stores`], [`Self::events`] |
+/// | Maintain servers | [`Self::what_if`], [`Self::plan_stop`], [`Self::drain`], [`Self::change_masters`], [`Self::backup`] |
+/// | Grant and revoke access | [`Self::admit`], [`Self::add_s3_key`], [`Self::remove_member`] |
+/// | Free the locks of a mount | [`Self::locks`], [`Self::evict`] |
 #[derive(Clone, Copy)]
 pub struct Admin<'a> {
     client: &'a Client,
 }
 
 impl Client {
-    /// Further calls for administrators. They use this client's connections and have only its rights.
+    /// The calls for administrators. They use this client's connections and have only its rights.
     pub fn admin(&self) -> Admin<'_> {
         Admin { client: self }
     }

@@ -10,7 +10,8 @@
 //! ```
 //!
 //! Start at [`Client`], which lists its methods by task. [`File`] implements tokio's I/O traits, and
-//! [`objects`] offers conditional puts by key. `client/examples/tour.rs` is a complete program.
+//! [`objects`] offers conditional puts by key. [`Admin`] has the calls of administrators.
+//! `client/examples/tour.rs` is a complete program.
 //!
 //! The library retries requests until [`Config::deadline`], and a retried change takes effect only once.
 //! [`Error::Refused`] means that the request changed nothing, and [`Error::code`] says why. After
@@ -92,6 +93,12 @@ pub use masters::call_ticket::{CallTicket, KillNotice, LockTicket, Suspension, c
 #[doc(hidden)]
 pub use masters::name_cache::InvalidateInKernel;
 #[doc(hidden)]
+pub use metadata::{
+    delegations::Delegations, locks::LockClaims, name_cache::CachedNames, succession::Succession,
+};
+#[doc(hidden)]
+pub use metadata::{length_reports::WriteReports, open_lengths::OpenLengths, seals::Seals};
+#[doc(hidden)]
 pub use support::{boot_time::boot_time, inline_start::begin, user::for_user};
 
 use chunk::ChunkIo;
@@ -103,7 +110,6 @@ use file::open::{FlushTimer, WriteMemoryBudget};
 use futures::future::BoxFuture;
 use layout::Layouts;
 use masters::Masters;
-use metadata::length_reports::WriteReports;
 use metadata::open_lengths::LastChunks;
 use metadata::seals::SealQueue;
 use std::path::PathBuf;
@@ -131,13 +137,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// | Change attributes | [`Self::set_attr`], [`Self::change`], [`Self::set_xattr`] |
 /// | Delete and restore | [`Self::unlink`], [`Self::trash`], [`Self::undelete`] |
 /// | Use a directory as an object store | [`Self::bucket`] |
-/// | Keep snapshots | [`Self::take_snapshot`], [`Self::snapshots`], [`Self::delete_snapshot`], [`Self::differences`] |
-/// | Limit space | [`Self::usage`], [`Self::set_quota`] |
-/// | Choose redundancy and tiers | [`Self::set_policy`], [`Self::set_erasure`], [`Self::set_cold_policy`] |
-/// | Monitor the cluster | [`Self::health_report`], [`Self::status`], [`Self::stores`], [`Self::events`] |
-/// | Maintain servers | [`Self::plan_stop`], [`Self::drain`], [`Self::change_masters`], [`Self::backup`] |
-/// | Grant and revoke access | [`Self::admit`], [`Self::add_s3_key`], [`Self::remove_member`] |
-/// | Other administration, such as stopping a whole host | [`Self::admin`] |
+/// | Keep snapshots, limit space, or run the cluster | [`Self::admin`] |
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -175,7 +175,7 @@ impl Client {
     fn connect_with(config: Config, waits: WaitReporter) -> BoxFuture<'static, Result<Client>> {
         Box::pin(async move {
             let client = Client::unconnected(config, waits)?;
-            client.stores().await?;
+            client.admin().stores().await?;
             // The answer arrives while the program looks up its first file.
             client.inner.io.caps().check_if_due();
             Ok(client)

@@ -394,7 +394,7 @@ impl Masters {
         self.requests.replace_client(self.client_id(), id);
     }
 
-    /// See `Client::watch_id`.
+    /// See `Succession::watch_id`.
     pub fn watch_client_id(&self, watcher: Box<dyn Fn(ClientId) + Send + Sync>) {
         self.requests.watch_id(watcher);
     }

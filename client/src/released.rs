@@ -1,6 +1,8 @@
 //! Names that this crate had in earlier releases. Programs written against them still compile.
 #![allow(missing_docs, reason = "each deprecation names the replacement")]
 
+mod forwarders;
+
 use crate::{CachedStat, Client, DirEntry, ExactStat, OpenFile, Result, StateVersion};
 use common::{ClientId, FileId, LockRange, Lockable, Time};
 
@@ -43,19 +45,19 @@ impl Client {
 
     #[deprecated = "now called `lookup_with_length`"]
     pub async fn look_again(&self, path: &[u8], file: FileId) -> Result<CachedStat> {
-        self.lookup_with_length(path, file).await
+        self.open_lengths().lookup_with_length(path, file).await
     }
 
     /// Adds the length of an open file. The directory and the name do not matter.
     #[deprecated = "use `add_recent_length` and `ask_length`"]
     pub async fn add_length(&self, _directory: FileId, _name: &[u8], known: &mut CachedStat) {
-        self.add_recent_length(known);
-        self.ask_length(known).await;
+        self.open_lengths().add_recent_length(known);
+        self.open_lengths().ask_length(known).await;
     }
 
     #[deprecated = "now called `send_reports`"]
     pub async fn tell_reports(&self) -> std::result::Result<(), crate::Error> {
-        self.send_reports().await
+        self.write_reports().send().await
     }
 
     #[deprecated = "now called `lock_conflict`"]
@@ -66,12 +68,12 @@ impl Client {
         range: LockRange,
         patient: bool,
     ) -> Result<Option<LockRange>> {
-        self.lock_conflict(holder, of, range, patient).await
+        self.lock_claims().lock_conflict(holder, of, range, patient).await
     }
 
     #[deprecated = "now called `record_kernel_entry`"]
     pub fn tell_kernel(&self, directory: FileId, name: Option<&[u8]>, inode: FileId, until: Time) {
-        self.record_kernel_entry(directory, name, inode, until);
+        self.cached_names().record_kernel_entry(directory, name, inode, until);
     }
 }
 

@@ -42,7 +42,7 @@ pub(crate) fn name_with_time(prefix: &str) -> Vec<u8> {
 impl Directory {
     /// Opens a directory. With `creates`, a missing one is made, but not those above it.
     pub async fn open(client: &Client, path: &[u8], creates: bool) -> Result<Directory> {
-        client.wait_for_mirrors().await?;
+        client.admin().wait_for_mirrors().await?;
         let attr = match client.lookup(path).await {
             Err(error) if creates && error.code() == Some(Code::NotFound) => {
                 client.make_directory(path.into(), 0o700, client.owner()).await?
@@ -69,7 +69,7 @@ impl Directory {
 
     /// Whether the masters keep copies read-only, and record who disturbs a transfer.
     pub(crate) async fn is_guarded(&self) -> Result<bool> {
-        Ok(self.client.status().await?.has(Feature::GuardedTransfers))
+        Ok(self.client.admin().status().await?.has(Feature::GuardedTransfers))
     }
 
     pub(crate) fn through(&self, client: Client) -> Directory {
@@ -85,7 +85,7 @@ impl Directory {
     }
 
     pub async fn snapshots(&self) -> client::Result<DirectorySnapshots> {
-        self.client.snapshots_of(self.id).await
+        self.client.admin().snapshots_of(self.id).await
     }
 
     pub fn differences(
@@ -93,21 +93,21 @@ impl Directory {
         base: TreeVersion,
         goal: TreeVersion,
     ) -> BoxStream<'static, Result<Difference>> {
-        self.client.differences(DifferenceQuery { directory: self.id, base, goal }).err_into().boxed()
+        self.client.admin().differences(DifferenceQuery { directory: self.id, base, goal }).err_into().boxed()
     }
 
     pub async fn manage(&self, change: SnapshotChange) -> client::Result<()> {
-        self.client.manage_snapshots(self.id, change).await
+        self.client.admin().manage_snapshots(self.id, change).await
     }
 
     /// Takes a snapshot, and returns its number.
     pub(crate) async fn take_snapshot(&self, name: &[u8]) -> Result<u64> {
-        Ok(self.client.take_snapshot(&inode_path(self.id), name).await?.number)
+        Ok(self.client.admin().take_snapshot(&inode_path(self.id), name).await?.number)
     }
 
     /// Deletes a snapshot, unless it is gone or held.
     pub(crate) async fn drop_snapshot(&self, name: &[u8]) -> Result<()> {
-        let deleted = self.client.delete_snapshot(&inode_path(self.id), name).await;
+        let deleted = self.client.admin().delete_snapshot(&inode_path(self.id), name).await;
         Ok(tolerate(&[Code::NotFound, Code::NotForProduction], deleted)?)
     }
 

@@ -60,7 +60,7 @@ pub struct Outcome {
 async fn stop_receiver(directory: &Directory, seen: DirectorySnapshots) -> Result<DirectorySnapshots> {
     let Some(UnfinishedTransfer { receiver, .. }) = seen.state.transfer else { return Ok(seen) };
     tracing::debug!("stopping the last receiver");
-    directory.client().revoke(receiver).await?;
+    directory.client().admin().revoke(receiver).await?;
     let left = directory.snapshots().await?;
     require!(
         left.state.transfer.is_none_or(|transfer| transfer.receiver == receiver),

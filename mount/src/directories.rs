@@ -270,7 +270,7 @@ impl Listing {
             return Ok(listed);
         }
         self.pending.flush_inode(self.directory).await?;
-        if let Some(listed) = self.client.known_page(self.directory, after, limit) {
+        if let Some(listed) = self.client.cached_names().known_page(self.directory, after, limit) {
             return Ok(listed);
         }
         let path = inode_path(self.directory);

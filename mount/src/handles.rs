@@ -279,7 +279,7 @@ impl Handles {
         open.add_handle(handle, self.journal.add(RecordKind::Handle, &words, &[]));
         self.losses.on_opened(seen.attr.file, handle.0);
         if is_writer(handle) {
-            client.cancel_seal(seen.attr.file);
+            client.seals().cancel_seal(seen.attr.file);
             self.small_files.forget(seen.attr.file);
         }
 

@@ -168,7 +168,7 @@ impl Locks {
         }
 
         let holder = self.ensure_holder().await?;
-        match self.client.claim(holder, target, request.range, waits).await {
+        match self.client.lock_claims().claim(holder, target, request.range, waits).await {
             Ok((ranges, is_wide)) => {
                 revalidate().await.inspect_err(|_| self.table.set_unconfirmed(target))?;
                 self.table.set_claimed(holder, target, ranges, is_wide);
@@ -194,7 +194,9 @@ impl Locks {
 
         drop(changing);
         let permit = interruptible(self.wait_permits.acquire()).await?.expect("it is never closed");
-        let other = interruptible(self.client.lock_conflict(holder, target, request.range, waits)).await?;
+        let other =
+            interruptible(self.client.lock_claims().lock_conflict(holder, target, request.range, waits))
+                .await?;
         drop(permit);
         match other {
             Ok(Some(_)) if !waits => Err(Errno::EAGAIN),
@@ -235,7 +237,7 @@ impl Locks {
             return Ok(holder);
         }
         let requested_at = boot_time();
-        let holder = self.client.begin_locks(self.mount_name.clone()).await?;
+        let holder = self.client.lock_claims().begin_locks(self.mount_name.clone()).await?;
         self.table.begin_lease(holder, requested_at);
         client::task::spawn(self.clone().keep_lease(holder));
         Ok(holder)
@@ -295,7 +297,7 @@ impl Locks {
     pub fn give_up_writes(&self, file: &OpenFile) {
         if self.table.has_claim(file.file()) {
             file.abandon();
-            self.client.doubt_writes_in_flight();
+            self.client.lock_claims().doubt_writes_in_flight();
         }
     }
 
@@ -303,7 +305,7 @@ impl Locks {
         if self.table.is_suspended() {
             return self.table.set_unconfirmed(target);
         }
-        let Err(e) = self.client.unclaim(holder, target, keep, recalled).await else {
+        let Err(e) = self.client.lock_claims().unclaim(holder, target, keep, recalled).await else {
             return self.table.on_returned(holder, target);
         };
         if e.code() == Some(Code::ClientEnded) {
@@ -339,7 +341,8 @@ impl Locks {
                 return Ok(conflict);
             }
             let holder = self.ensure_holder().await?;
-            match self.client.lock_conflict(holder, request.target, request.range, false).await {
+            match self.client.lock_claims().lock_conflict(holder, request.target, request.range, false).await
+            {
                 Ok(other) => return Ok(other.map(|range| (range, 0))),
                 Err(e) => self.on_claim_refused(holder, e, true)?,
             }
@@ -349,7 +352,7 @@ impl Locks {
     /// Returns all claims, since the mount ends.
     pub async fn end_lease(&self) {
         if let Some(holder) = self.table.end_lease()
-            && let Err(error) = self.client.end_locks(holder).await
+            && let Err(error) = self.client.lock_claims().end_locks(holder).await
         {
             tracing::warn!(%error, "cannot tell the masters that all locks are released; they will expire");
         }

@@ -121,7 +121,7 @@ impl Mount {
                 synced.and(reported.inspect_err(|_| self.locks.give_up_writes(&file)))
             });
         let flushed: client::Result<()> = join_all(flush).await.into_iter().collect();
-        let flushed = flushed.and(self.client.send_reports().await);
+        let flushed = flushed.and(self.client.write_reports().send().await);
         self.saver().send_seals().await;
         sent.and(flushed.map_err(io::Error::other))
     }

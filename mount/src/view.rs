@@ -86,7 +86,7 @@ impl KernelView {
         });
 
         let weak = Arc::downgrade(&view);
-        client.cache_names(Box::new(move |what| {
+        client.cached_names().cache_names(Box::new(move |what| {
             let dropped = OptionFuture::from(weak.upgrade().map(|view| view.invalidate(what)));
             Box::pin(dropped.map(drop))
         }));

@@ -406,7 +406,7 @@ impl Cluster {
             }
             let quick = Config { deadline: Duration::from_secs(2), ..config.clone() };
             if let Ok(client) = Client::connect(quick).await {
-                let stores = client.stores().await.unwrap_or_default();
+                let stores = client.admin().stores().await.unwrap_or_default();
                 let up: BTreeSet<StoreId> = stores.iter().filter(|s| s.up).map(|s| s.store).collect();
                 let mut chunkservers = self.chunkservers()?;
                 chunkservers.retain(|name| self.pid(name).is_some());
@@ -484,12 +484,12 @@ impl Cluster {
     pub async fn add_chunkserver(&mut self, spec: &Spec, client: &Client) -> anyhow::Result<()> {
         let file = self.client_file()?;
         let (n, credential) = if file.certificate.is_some() {
-            match client.admit("", access::Role::Server { stores: vec![] }).await? {
+            match client.admin().admit("", access::Role::Server { stores: vec![] }).await? {
                 (Principal::Server(id), credential) => (id.0, Some(credential)),
                 (other, _) => bail!("the masters have admitted {other} in place of a chunkserver"),
             }
         } else {
-            (client.stores().await?.iter().map(|s| s.server.0).max().unwrap_or(0) + 1, None)
+            (client.admin().stores().await?.iter().map(|s| s.server.0).max().unwrap_or(0) + 1, None)
         };
         let name = format!("cs{n}");
         if let Some(credential) = credential {

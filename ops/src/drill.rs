@@ -511,7 +511,7 @@ async fn run_under_load(drill: &Drill, setup: Setup<'_>, outcome: &mut Outcome) 
 
 /// The masters' events without administrative changes, which the drill has made itself.
 async fn unprompted_events(client: &Client) -> anyhow::Result<Vec<Event>> {
-    let mut events = client.events(EventQuery::default()).await.context("fetch the events")?.events;
+    let mut events = client.admin().events(EventQuery::default()).await.context("fetch the events")?.events;
     events.retain(|event| event.note.kind != EventKind::Change);
     Ok(events)
 }
@@ -619,11 +619,11 @@ fn env_number(name: &str, default: impl FnOnce() -> u64) -> anyhow::Result<u64> 
 
 async fn leader(client: &Client) -> anyhow::Result<String> {
     loop {
-        if let Some(id) = client.status().await?.leader {
+        if let Some(id) = client.admin().status().await?.leader {
             return Ok(format!("m{id}"));
         }
         // Any master tells its status, also during an election. Only a leader answers this.
-        client.stores().await.context("no master leads")?;
+        client.admin().stores().await.context("no master leads")?;
     }
 }
 

@@ -23,7 +23,7 @@ pub fn spec(masters: u32) -> Spec {
 /// Sets a policy that converts the files below a directory to `4+2`, however recently they have changed.
 pub async fn encode_now(client: &Client, directory: &[u8]) -> anyhow::Result<()> {
     let policy = ErasurePolicy::On { code: "4+2".parse().map_err(anyhow::Error::msg)?, after_ms: 0 };
-    Ok(client.set_erasure(directory, Some(policy)).await?)
+    Ok(client.admin().set_erasure(directory, Some(policy)).await?)
 }
 
 /// The configurations of a file's chunks, without its holes.
@@ -47,7 +47,7 @@ pub async fn wait_for_chunks(
             began.elapsed() < TIMEOUT,
             "{} still has {late:?}; {:?}",
             String::from_utf8_lossy(path),
-            client.erasure(path).await?
+            client.admin().erasure(path).await?
         );
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -62,8 +62,8 @@ pub async fn wait_until_coded(client: &Client, path: &[u8]) -> anyhow::Result<Ve
 pub async fn wait_until_settled(client: &Client) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
-        let jobs = client.erasure(b"/").await?.jobs;
-        let (_, repairs) = client.repairs().await?;
+        let jobs = client.admin().erasure(b"/").await?.jobs;
+        let (_, repairs) = client.admin().repairs().await?;
         if jobs + repairs == 0 {
             return Ok(());
         }
@@ -94,11 +94,11 @@ pub fn sum_of_stores(cluster: &Cluster, metric: &Metric) -> anyhow::Result<u64> 
 /// Declares a store lost as soon as the masters have noticed that it is down.
 pub async fn declare_lost(client: &Client, store: StoreId) -> anyhow::Result<()> {
     let began = Instant::now();
-    while client.stores().await?.iter().any(|info| info.store == store && info.up) {
+    while client.admin().stores().await?.iter().any(|info| info.store == store && info.up) {
         ensure!(began.elapsed() < TIMEOUT, "{store} stays in service");
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    Ok(client.give_up(store).await?)
+    Ok(client.admin().give_up(store).await?)
 }
 
 /// The chunkservers of a coded chunk, in the order of its strips.

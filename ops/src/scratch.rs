@@ -86,6 +86,6 @@ impl ScratchDir {
 
 async fn switch_trash_off(client: &Client, directory: &[u8]) -> Result<()> {
     // This query needs the same right as the change, and the masters do not record its refusal.
-    client.maintained().await?;
-    client.set_policy(directory, Policy { trash: Some(false), ..Policy::default() }).await.map(drop)
+    client.admin().maintained().await?;
+    client.admin().set_policy(directory, Policy { trash: Some(false), ..Policy::default() }).await.map(drop)
 }

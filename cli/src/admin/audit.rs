@@ -98,7 +98,7 @@ struct StoreLocations(BTreeMap<StoreId, String>);
 
 impl StoreLocations {
     async fn of(client: &Client) -> Result<StoreLocations, Error> {
-        let details = client.store_details().await?.into_iter();
+        let details = client.admin().store_details().await?.into_iter();
         Ok(StoreLocations(details.map(|(id, at)| (id, format!(" ({}:{})", at.host, at.dir))).collect()))
     }
 
@@ -277,11 +277,11 @@ async fn compare_once(
     handle: ChunkHandle,
     throttle: &ReadThrottle,
 ) -> Result<Option<ChunkVerdict>, Error> {
-    let config = client.config(handle).await?;
+    let config = client.admin().config(handle).await?;
     if let Some(code) = config.code() {
         return coded::check_strips(client, code, &config, throttle).await.map(Some);
     }
-    let before = client.replica(&config, config.primary).await?;
+    let before = client.admin().replica(&config, config.primary).await?;
     // Replicas discard truncated data asynchronously, so compare only up to the sealed length.
     let length = before.length.min(config.sealed.unwrap_or(u64::MAX));
     let mut served: BTreeMap<StoreId, Vec<u8>> = config.members.iter().map(|m| (*m, vec![])).collect();
@@ -292,7 +292,7 @@ async fn compare_once(
         let len = (length - at).min(PIECE_BYTES_MAX as u64);
         throttle.acquire(len * served.len() as u64).await;
         let reads = served.keys().map(async |member| {
-            match client.read_replica(&config, *member, at, len as u32).await {
+            match client.admin().read_replica(&config, *member, at, len as u32).await {
                 Ok(bytes) => Ok((*member, Some(bytes.concat()))),
                 Err(e) if e.code() == Some(Code::Corrupt) => Ok((*member, None)),
                 Err(e) => Err(e),
@@ -322,8 +322,8 @@ async fn compare_once(
     // Ignore the difference if the only replicas that differed later failed their checksums.
     let differ_at = differ_at.filter(|_| groups.len() > 1);
     if differ_at.is_some() {
-        let after = client.replica(&config, config.primary).await?;
-        if after.committed != before.committed || client.config(handle).await?.epoch != config.epoch {
+        let after = client.admin().replica(&config, config.primary).await?;
+        if after.committed != before.committed || client.admin().config(handle).await?.epoch != config.epoch {
             return Ok(None);
         }
     }
@@ -344,7 +344,7 @@ async fn save_versions(client: &Client, dir: &Path, difference: &ReplicaMismatch
         let mut file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
         for at in (0..*length).step_by(PIECE_BYTES_MAX) {
             let len = (length - at).min(PIECE_BYTES_MAX as u64) as u32;
-            for bytes in client.read_replica(config, group[0], at, len).await? {
+            for bytes in client.admin().read_replica(config, group[0], at, len).await? {
                 file.write_all(&bytes).with_context(|| format!("write {}", path.display()))?;
             }
         }
@@ -358,7 +358,7 @@ async fn repair(client: &Client, difference: &ReplicaMismatch) -> Result<Option<
     let ChunkConfig { handle, epoch, .. } = difference.config;
     let wrong = difference.minority_stores().first().copied();
     if let Some(store) = wrong {
-        client.condemn(handle, epoch, store).await?;
+        client.admin().condemn(handle, epoch, store).await?;
     }
     Ok(wrong)
 }

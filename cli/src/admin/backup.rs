@@ -120,7 +120,7 @@ async fn fetch(client: &Client, file: &mut File, path: &Path) -> anyhow::Result<
     for _ in 0..ATTEMPTS_MAX {
         file.set_len(0)?;
         file.rewind()?;
-        let mut backup = client.backup().await?;
+        let mut backup = client.admin().backup().await?;
         let mut bytes = 0;
         loop {
             match backup.next().await {

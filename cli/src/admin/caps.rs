@@ -36,7 +36,7 @@ pub async fn of_background(client: Client, wish: Background, json: bool) -> anyh
     let (cap, is_changed) = change(&client, Capped::Background, new, wish.remove).await?;
     let mut object = json!({"bytes_per_s": cap.bytes});
     if is_changed {
-        let stores = if cap == Cap::NONE { vec![] } else { client.store_details().await? };
+        let stores = if cap == Cap::NONE { vec![] } else { client.admin().store_details().await? };
         let earlier = stores.iter().filter(|(_, details)| is_earlier(&details.version));
         let earlier =
             earlier.map(|(store, details)| format!("{store} on {} ({})", details.host, details.version));
@@ -86,10 +86,11 @@ async fn earlier_processes(
     number: ClientNumber,
     cap: Cap,
 ) -> anyhow::Result<BTreeSet<String>> {
-    let is_key = client.list_s3_keys(None).await?.iter().any(|key| key.client == number);
+    let is_key = client.admin().list_s3_keys(None).await?.iter().any(|key| key.client == number);
     // The masters enforce a client's cap of requests themselves.
-    let obeying = if is_key { client.gateways().await? } else { Vec::from_iter(cap.bytes.map(|_| number)) };
-    let loads = client.client_loads().await?.unwrap_or_default();
+    let obeying =
+        if is_key { client.admin().gateways().await? } else { Vec::from_iter(cap.bytes.map(|_| number)) };
+    let loads = client.admin().client_loads().await?.unwrap_or_default();
     let earlier = loads.iter().filter(|load| {
         matches!(load.who, Some(Principal::Client(who)) if obeying.contains(&who)) && is_earlier(load.build())
     });

@@ -22,10 +22,10 @@ pub async fn run_client_command(client: &Client, command: ClientCommand, json: b
         ClientCommand::Add { new, keep_history } => add_client(client, &new, keep_history, json).await,
         ClientCommand::Evict { mount } => super::locks::evict(client, &mount, json).await,
         ClientCommand::List => {
-            let members = client.members().await?;
+            let members = client.admin().members().await?;
             let clients = members.iter().filter(|member| matches!(member.who, Principal::Client(_)));
             print_members(client, clients, json).await?;
-            let keys = client.list_s3_keys(None).await?;
+            let keys = client.admin().list_s3_keys(None).await?;
             let roots = RootPaths::find(client, keys.iter().map(|key| key.root)).await?;
             keys.iter().for_each(|key| s3_keys::show(key, &roots, json));
             Ok(())
@@ -36,7 +36,7 @@ pub async fn run_client_command(client: &Client, command: ClientCommand, json: b
         }
         ClientCommand::Remove { name, yes } => {
             let who = Principal::Client(find_client(client, &name).await?);
-            if client.principal() == Some(who) && !yes {
+            if client.admin().principal() == Some(who) && !yes {
                 bail!(
                     "{name} is the client whose credential file you use: --yes removes it, and ends your own access"
                 );
@@ -48,14 +48,14 @@ pub async fn run_client_command(client: &Client, command: ClientCommand, json: b
 
 /// The number of the client or S3 key with this name.
 pub async fn find_client(client: &Client, name: &str) -> anyhow::Result<ClientNumber> {
-    let named = client.members().await?.into_iter().find_map(|member| match member.who {
+    let named = client.admin().members().await?.into_iter().find_map(|member| match member.who {
         Principal::Client(number) if member.name == name => Some(number),
         _ => None,
     });
     if let Some(number) = named {
         return Ok(number);
     }
-    let key = client.list_s3_keys(None).await?.into_iter().find(|key| key.name == name);
+    let key = client.admin().list_s3_keys(None).await?.into_iter().find(|key| key.name == name);
     Ok(key.with_context(|| format!("{name}: no such client; see `cairn admin client list`"))?.client)
 }
 
@@ -65,7 +65,7 @@ pub async fn run_certs_command(
     json: bool,
 ) -> anyhow::Result<()> {
     match command {
-        None => print_members(client, client.members().await?.iter(), json).await,
+        None => print_members(client, client.admin().members().await?.iter(), json).await,
         Some(CertsCommand::Revoke { member }) => {
             let member = super::names::member(client, &member).await?;
             let removed = remove_member(client, member, &member.to_string(), json).await;
@@ -77,7 +77,7 @@ pub async fn run_certs_command(
             })
         }
         Some(CertsCommand::Rotate { finish: false, .. }) => {
-            client.rotate_authority().await?;
+            client.admin().rotate_authority().await?;
             let text = "servers and clients get new certificates, clients within an hour. `cairn admin certs` shows who has \
                         an old one; `cairn admin certs rotate --finish` ends its use";
             print_as(json, &json!({"rotation": "begun"}), text);
@@ -86,8 +86,8 @@ pub async fn run_certs_command(
         Some(CertsCommand::Rotate { finish: true, force }) => {
             // Finishing invalidates old certificates, so renew this client's first, or the administrator
             // could be locked out.
-            client.renew_now().await.map_err(anyhow::Error::msg)?;
-            client.finish_rotation(force).await?;
+            client.admin().renew_now().await.map_err(anyhow::Error::msg)?;
+            client.admin().finish_rotation(force).await?;
             print_as(json, &json!({"rotation": "finished"}), "old certificates are not valid any more");
             Ok(())
         }
@@ -104,7 +104,7 @@ async fn resolve_root(client: &Client, typed: &OsStr) -> anyhow::Result<(FileId,
 }
 
 pub async fn print_join_token(client: &Client, masters: bool, json: bool) -> anyhow::Result<()> {
-    let token = client.make_join_token(masters).await?;
+    let token = client.admin().make_join_token(masters).await?;
     print_as(json, &json!({"token": token}), &token);
     Ok(())
 }
@@ -138,7 +138,7 @@ async fn add_client(client: &Client, new: &NewClient, keeps_history: bool, json:
         },
     };
     let (path, file) = prepare_credential_file(name, "toml")?;
-    let (who, credential) = client.admit(name, role).await?;
+    let (who, credential) = client.admin().admit(name, role).await?;
     let credential = ClientFile { path: directory.map(|(_, path)| path), ..credential };
     write_credential_file(client, who, name, file, &toml::to_string(&credential)?).await?;
     if json {
@@ -152,7 +152,7 @@ async fn add_client(client: &Client, new: &NewClient, keeps_history: bool, json:
     }
     // The credential file is already written, so a failure of this query is ignored.
     let is_limited = new.read_only || keeps_history || root != FileId::ROOT;
-    if is_limited && matches!(client.security().await, Ok(Security::Permissive)) {
+    if is_limited && matches!(client.admin().security().await, Ok(Security::Permissive)) {
         eprint_line(format_args!(
             "cairn: callers without a certificate are still served, so these limits take effect with \
              `cairn admin security required`"
@@ -183,7 +183,7 @@ pub async fn write_credential_file(
     text: &str,
 ) -> anyhow::Result<()> {
     let Err(error) = file.finish(text) else { return Ok(()) };
-    Err(match client.remove_member(who).await {
+    Err(match client.admin().remove_member(who).await {
         Ok(()) => error,
         Err(left) => error.context(format!("{name} was added, and cannot be removed ({left}); file")),
     })
@@ -192,11 +192,11 @@ pub async fn write_credential_file(
 async fn remove_member(client: &Client, who: Principal, name: &str, json: bool) -> anyhow::Result<()> {
     let known: Vec<String> = match who {
         Principal::Client(id) => {
-            client.list_s3_keys(Some(id)).await?.into_iter().map(|key| key.name).collect()
+            client.admin().list_s3_keys(Some(id)).await?.into_iter().map(|key| key.name).collect()
         }
         Principal::Master(_) | Principal::Server(_) => vec![],
     };
-    client.remove_member(who).await?;
+    client.admin().remove_member(who).await?;
     match (json, known.is_empty()) {
         (true, true) => print_json(&json!({"member": who.to_string(), "name": name, "removed": true})),
         (true, false) => {
@@ -223,7 +223,7 @@ pub struct RootPaths(BTreeMap<FileId, Vec<u8>>);
 impl RootPaths {
     async fn find(client: &Client, roots: impl Iterator<Item = FileId>) -> client::Result<RootPaths> {
         let roots: Vec<FileId> = BTreeSet::from_iter(roots).into_iter().collect();
-        Ok(RootPaths(client.paths_of_directories(&roots).await?))
+        Ok(RootPaths(client.admin().paths_of_directories(&roots).await?))
     }
 
     /// The path of `root`. `None` if the directory is deleted, or if the masters are too old to report paths.
@@ -242,11 +242,11 @@ async fn print_members<'a>(
     members: impl Iterator<Item = &'a MemberItem> + Clone,
     json: bool,
 ) -> anyhow::Result<()> {
-    let gateways = client.gateways().await?;
-    let keepers = client.history_keepers().await?;
+    let gateways = client.admin().gateways().await?;
+    let keepers = client.admin().history_keepers().await?;
     let roots =
         RootPaths::find(client, members.clone().filter_map(|member| Some(member.rights?.root))).await?;
-    let loads = client.client_loads().await?.unwrap_or_default();
+    let loads = client.admin().client_loads().await?.unwrap_or_default();
     for MemberItem { who, key, name, rights, ms, last_use, is_outdated } in members {
         let root = rights.map(|rights| rights.root).filter(|root| *root != FileId::ROOT);
         let is_gateway = matches!(who, Principal::Client(id) if gateways.contains(id));

@@ -32,7 +32,7 @@ pub async fn list(client: &Client, file: &[u8], json: bool) -> anyhow::Result<()
             client.reported_layout(attr.file).await?
         }
     };
-    let stores = client.stores().await?;
+    let stores = client.admin().stores().await?;
     for ChunkInfo { index, start, length, config, .. } in layout.chunks() {
         if config.handle == ChunkHandle::HOLE {
             let hole = json!({"index": index, "hole": true, "start": start, "length": length});
@@ -41,7 +41,7 @@ pub async fn list(client: &Client, file: &[u8], json: bool) -> anyhow::Result<()
         }
         let mut replicas = vec![];
         for store in &config.members {
-            replicas.push((*store, client.replica(config, *store).await));
+            replicas.push((*store, client.admin().replica(config, *store).await));
         }
         if json {
             let mut list = match config.code() {
@@ -91,7 +91,7 @@ pub async fn locate(client: &Client, file: &[u8], offset: u64, json: bool) -> an
     let attr = client.lookup(file).await?;
     ensure_regular(file, &attr)?;
     let layout = client.layout(attr.file).await?;
-    let stores = client.stores().await?;
+    let stores = client.admin().stores().await?;
     let Some(span) = layout.spans(offset, 1, 1).into_iter().next() else {
         anyhow::bail!("offset {offset} is beyond the end of the file ({} bytes)", layout.len());
     };
@@ -126,7 +126,7 @@ async fn strips_at_offset(
 ) -> anyhow::Result<Vec<(StoreId, &'static str)>> {
     // Strip boundaries depend on the chunk's length when it was encoded. After a truncation, only the stores
     // know that length.
-    let asked = config.members.iter().map(|store| Box::pin(client.replica(config, *store)));
+    let asked = config.members.iter().map(|store| Box::pin(client.admin().replica(config, *store)));
     let (view, _) = futures::future::select_ok(asked).await?;
     let data = (offset / strips::strip_bytes(code, &view).max(1)) as usize;
     let all = config.members.iter().enumerate();

@@ -278,7 +278,7 @@ async fn examine_network(targets: &CheckTargets, config: Config, report: &mut dy
     let mut is_compared = false;
     for addr in &targets.masters {
         let before = now_ns();
-        if let Some(master) = client.identity_of(addr).await {
+        if let Some(master) = client.admin().identity_of(addr).await {
             is_compared = true;
             let finding = judge::clock_skew(before, now_ns(), master.wall_ns);
             report(finding.about(format!("of master {} at {addr}", master.id)));
@@ -289,10 +289,10 @@ async fn examine_network(targets: &CheckTargets, config: Config, report: &mut dy
         return report(Finding::warning("clock", "not compared: the masters serve only members", remedy));
     }
     // A cluster that is only being set up has no stores yet.
-    let stores = client.stores().await.unwrap_or_default();
+    let stores = client.admin().stores().await.unwrap_or_default();
     for store in stores.iter().filter(|store| store.up).take(PROBED_STORES_MAX) {
         let about = format!("to {} at {}", store.store, store.addr);
-        report(judge::large_frames(&client.probe(store.store).await).about(about));
+        report(judge::large_frames(&client.admin().probe(store.store).await).about(about));
     }
 }
 

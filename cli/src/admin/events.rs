@@ -54,7 +54,7 @@ async fn fetch_all(client: &Client, query: &mut EventQuery) -> client::Result<Ve
     let mut events = vec![];
     let mut next = *query;
     loop {
-        let page = client.events(next).await?;
+        let page = client.admin().events(next).await?;
         events.extend(page.events);
         next = EventQuery { after: page.next_after, newest_max: None, ..next };
         if !page.has_more {

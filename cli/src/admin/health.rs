@@ -80,8 +80,8 @@ async fn replication_hint(client: &Client) -> Option<String> {
     if crate::support::paths::is_above_own_directory(client, b"/") {
         return None;
     }
-    let wanted = client.policy(b"/").await.ok()?.replication.unwrap_or(REPLICATION_DEFAULT);
-    let stores = client.stores().await.ok()?;
+    let wanted = client.admin().policy(b"/").await.ok()?.replication.unwrap_or(REPLICATION_DEFAULT);
+    let stores = client.admin().stores().await.ok()?;
     let servers: BTreeSet<_> = stores.iter().filter(|store| store.up).map(|store| store.server).collect();
     let possible = REPLICATION_DEFAULT.min(u8::try_from(servers.len()).unwrap_or(u8::MAX));
     (wanted < possible).then(|| {
@@ -132,7 +132,7 @@ pub async fn run(config: Config, lasting: u64, ignored: &[ProblemCode], json: bo
     for line in [replication_hint(&client).await, what_if::advice(&client).await].into_iter().flatten() {
         println!("{line}");
     }
-    if let Ok(report) = client.erasure(b"/").await {
+    if let Ok(report) = client.admin().erasure(b"/").await {
         strips::report_lines(&report).iter().for_each(|line| println!("{line}"));
     }
     Ok(())
@@ -140,8 +140,8 @@ pub async fn run(config: Config, lasting: u64, ignored: &[ProblemCode], json: bo
 
 /// `cairn admin accept-size`.
 pub async fn accept_size(client: &Client, undo: bool, json: bool) -> anyhow::Result<()> {
-    let before = client.health_report().await?.problems;
-    client.accept_size(!undo).await?;
+    let before = client.admin().health_report().await?.problems;
+    client.admin().accept_size(!undo).await?;
     let accepted =
         before.iter().filter(|problem| !undo && SIZE_WARNINGS.iter().any(|code| problem.is(*code)));
     let accepted: Vec<&str> = accepted.map(|problem| problem.code.as_str()).collect();

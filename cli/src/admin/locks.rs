@@ -8,7 +8,7 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
-    let items = client.locks().await?;
+    let items = client.admin().locks().await?;
     for item in &items {
         let path = item.path.as_ref().map(|path| printable(path));
         let kind = if item.of.flock { "flock" } else { "fcntl" };
@@ -51,7 +51,8 @@ fn is_held_by(item: &LockItem, mount: &str) -> bool {
 pub async fn evict(client: &Client, mount: &str, json: bool) -> anyhow::Result<()> {
     let mut holders = BTreeMap::<_, BTreeSet<_>>::new();
     // Claims move between the two lists, so the first one is read twice.
-    let lists = [client.locks().await?, client.lapsed_locks().await?, client.locks().await?];
+    let lists =
+        [client.admin().locks().await?, client.admin().lapsed_locks().await?, client.admin().locks().await?];
     for item in lists.into_iter().flatten().filter(|item| is_held_by(item, mount)) {
         holders.entry((item.name, item.holder)).or_default().insert(item.of.file);
     }
@@ -61,7 +62,7 @@ pub async fn evict(client: &Client, mount: &str, json: bool) -> anyhow::Result<(
         "{wanted}: no such mount holds locks; name a host, or a host and a process, from `cairn admin locks`"
     );
     for ((name, holder), files) in holders {
-        client.evict(holder).await?;
+        client.admin().evict(holder).await?;
         let object = json!({"mount": name, "holder": holder.to_string(), "files": files.len()});
         let files = plural(files.len() as u64, "file", "files");
         let name = printable(name.as_bytes());

@@ -19,7 +19,7 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     let hosts = Hosts::of_all(client).await?.in_use();
     let Some(name) = name else {
-        let all = client.planned_stops().await?;
+        let all = client.admin().planned_stops().await?;
         all.iter().for_each(|verdict| print_verdict(verdict, &hosts, false, json));
         if all.is_empty() && !json {
             println!("no server is in maintenance");
@@ -28,9 +28,9 @@ pub async fn run(
     };
     let servers = hosts.servers(&name)?;
     let StopAction::Begin { ms, accepts } = request else {
-        let away = client.planned_stops().await?;
+        let away = client.admin().planned_stops().await?;
         for who in servers {
-            client.plan_stop(who, request).await?;
+            client.admin().plan_stop(who, request).await?;
             let was_away = away.iter().any(|verdict| verdict.who == who);
             if !json {
                 println!(

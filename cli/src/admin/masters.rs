@@ -35,7 +35,7 @@ pub async fn change_membership(client: &Client, command: MasterCommand, json: bo
     };
     let waits = matches!(change, MasterChange::Add { .. });
     let removed = if let MasterChange::Remove { id } = change { Some(id) } else { None };
-    let mut changed = std::pin::pin!(client.change_masters(change, force));
+    let mut changed = std::pin::pin!(client.admin().change_masters(change, force));
     match tokio::time::timeout(PROGRESS_DELAY, &mut changed).await {
         Ok(changed) => changed?,
         Err(_) => {
@@ -45,8 +45,15 @@ pub async fn change_membership(client: &Client, command: MasterCommand, json: bo
             changed.await?;
         }
     }
-    let voters: Vec<u64> =
-        client.status().await?.masters.iter().filter(|(_, _, votes)| *votes).map(|(id, _, _)| *id).collect();
+    let voters: Vec<u64> = client
+        .admin()
+        .status()
+        .await?
+        .masters
+        .iter()
+        .filter(|(_, _, votes)| *votes)
+        .map(|(id, _, _)| *id)
+        .collect();
     let left = match removed {
         Some(id) => administrator_of(client, id).await?,
         None => None,
@@ -69,12 +76,12 @@ pub async fn change_membership(client: &Client, command: MasterCommand, json: bo
 /// The name of the administrator client that `cairn up --join` created for a master's host, if it still
 /// exists.
 async fn administrator_of(client: &Client, master: u64) -> anyhow::Result<Option<String>> {
-    if !client.has_certificate() {
+    if !client.admin().has_certificate() {
         return Ok(None);
     }
     let name = administrator_name(master);
     let is_client = |member: &MemberItem| matches!(member.who, Principal::Client(_)) && member.name == name;
-    Ok(client.members().await?.iter().any(is_client).then_some(name))
+    Ok(client.admin().members().await?.iter().any(is_client).then_some(name))
 }
 
 /// Inconsistencies among the masters, each with its remedy.
@@ -93,7 +100,7 @@ pub async fn check_membership(
     masters: &[(u64, String, bool)],
     statuses: &BTreeMap<u64, Status>,
 ) -> MembershipFindings {
-    let asked = masters.iter().map(|(_, addr, _)| client.identity_of(addr));
+    let asked = masters.iter().map(|(_, addr, _)| client.admin().identity_of(addr));
     let found: Vec<Option<MasterIdentity>> = futures::future::join_all(asked).await;
     // Use the leader's member list, which is current. Without a leader, use the longest list.
     let identities = found.iter().flatten();
@@ -122,7 +129,7 @@ pub async fn check_membership(
     }
     // Masters that were started with only themselves in `initial` have each founded a cluster of their own.
     let others = client.masters().iter().filter(|addr| masters.iter().all(|master| master.1 != **addr));
-    let asked = others.map(|addr| async move { (addr, client.identity_of(addr).await) });
+    let asked = others.map(|addr| async move { (addr, client.admin().identity_of(addr).await) });
     let others = futures::future::join_all(asked).await;
     for (addr, other) in others.iter().filter_map(|(addr, other)| Some((addr, other.as_ref()?))) {
         if group.is_some_and(|group| other.leader == Some(other.id) && group.leader != other.leader) {

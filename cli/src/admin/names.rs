@@ -55,8 +55,8 @@ pub struct Hosts {
 
 impl Hosts {
     pub async fn of_stores(client: &Client) -> client::Result<Hosts> {
-        let details: BTreeMap<_, _> = client.store_details().await?.into_iter().collect();
-        let stores = client.stores().await?;
+        let details: BTreeMap<_, _> = client.admin().store_details().await?.into_iter().collect();
+        let stores = client.admin().stores().await?;
         let places = stores.iter().map(|store| Place {
             who: Principal::Server(store.server),
             store: Some(store.store),
@@ -71,7 +71,7 @@ impl Hosts {
     /// Also asks each master for the name of its machine.
     pub async fn of_all(client: &Client) -> client::Result<Hosts> {
         let mut hosts = Hosts::of_stores(client).await?;
-        let masters = client.status().await?.masters;
+        let masters = client.admin().status().await?.masters;
         hosts.places.extend(
             join_all(masters.into_iter().map(|(id, addr, _)| place_of_master(client, id, addr))).await,
         );

@@ -92,7 +92,7 @@ pub async fn show_or_set(
 
     let wanted = change.settings(client, dir).await?;
     let is_changed = !wanted.is_empty();
-    if wanted.len() > 1 && client.status().await?.has(Feature::AtomicPolicies) {
+    if wanted.len() > 1 && client.admin().status().await?.has(Feature::AtomicPolicies) {
         let set = client.admin().set_policies(dir, wanted).await;
         set.with_context(|| format!("change the policy of {}", printable(dir)))?;
     } else {
@@ -103,14 +103,14 @@ pub async fn show_or_set(
     }
 
     let mut settings = EffectivePolicy {
-        new_files: client.policy(dir).await?,
+        new_files: client.admin().policy(dir).await?,
         erasure: strips::fetch_report(client, dir).await?,
         cold: cold_policy(client, dir).await?.filter(|cold| !cold.label.is_empty()),
         rule_count: count_lifecycle_rules(client, dir).await?,
         updated_files: None,
     };
     if existing {
-        let applied = client.apply_policy_to_existing(dir).await.map_err(|error| match error {
+        let applied = client.admin().apply_policy_to_existing(dir).await.map_err(|error| match error {
             // The general text of this code speaks of a queue.
             client::Error::Refused(refusal) if refusal.code == Code::Busy => anyhow::anyhow!(refusal.about),
             error => error.into(),
@@ -173,11 +173,15 @@ async fn set_one_by_one(client: &Client, dir: &[u8], settings: &[PolicySetting])
 
 async fn set_one(client: &Client, dir: &[u8], setting: &PolicySetting) -> anyhow::Result<()> {
     let (what, done) = match setting.clone() {
-        PolicySetting::NewFiles(policy) => return Ok(client.set_policy(dir, policy).await.map(drop)?),
-        PolicySetting::Cold(cold) => {
-            ("set the label for cold files in", client.set_cold_policy(dir, cold).await)
+        PolicySetting::NewFiles(policy) => {
+            return Ok(client.admin().set_policy(dir, policy).await.map(drop)?);
         }
-        PolicySetting::Erasure(code) => ("set erasure coding for", client.set_erasure(dir, code).await),
+        PolicySetting::Cold(cold) => {
+            ("set the label for cold files in", client.admin().set_cold_policy(dir, cold).await)
+        }
+        PolicySetting::Erasure(code) => {
+            ("set erasure coding for", client.admin().set_erasure(dir, code).await)
+        }
         PolicySetting::NoLifecycle => {
             ("remove the lifecycle rules of", client.bucket(dir).set_lifecycle(vec![]).await)
         }
@@ -188,9 +192,9 @@ async fn set_one(client: &Client, dir: &[u8], setting: &PolicySetting) -> anyhow
 /// Gives a directory its former cold policy. The masters do not tell whether that was inherited, so the
 /// directory gets one of its own only if its parent's differs.
 async fn restore_cold_policy(client: &Client, dir: &[u8], before: Option<ColdPolicy>) -> client::Result<()> {
-    client.set_cold_policy(dir, None).await?;
+    client.admin().set_cold_policy(dir, None).await?;
     if cold_policy(client, dir).await? != before {
-        client.set_cold_policy(dir, before).await?;
+        client.admin().set_cold_policy(dir, before).await?;
     }
     Ok(())
 }
@@ -217,8 +221,8 @@ async fn warn_of_single_racks(client: &Client, dir: &[u8], settings: &EffectiveP
     if labels.is_empty() || settings.new_files.replication == Some(1) {
         return Ok(());
     }
-    let own: BTreeMap<_, _> = client.tiers(dir).await?.labels.into_iter().collect();
-    let mut stores = client.stores().await?;
+    let own: BTreeMap<_, _> = client.admin().tiers(dir).await?.labels.into_iter().collect();
+    let mut stores = client.admin().stores().await?;
     stores.retain(|store| !store.given_up);
     for label in labels {
         let mut within = stores.iter().filter(|store| {
@@ -241,7 +245,7 @@ async fn warn_of_single_racks(client: &Client, dir: &[u8], settings: &EffectiveP
 
 /// The directory's policy for cold files. `None` if there is none, or this client is no administrator.
 async fn cold_policy(client: &Client, dir: &[u8]) -> client::Result<Option<ColdPolicy>> {
-    match client.tiers(dir).await {
+    match client.admin().tiers(dir).await {
         Err(error) if error.code() == Some(Code::NoRight) => Ok(None),
         report => Ok(report?.cold_policy),
     }

@@ -12,11 +12,11 @@ pub async fn show_or_set(
     remove: bool,
     json: bool,
 ) -> anyhow::Result<()> {
-    let mut usage = client.usage(dir).await?;
+    let mut usage = client.admin().usage(dir).await?;
     if remove || new != Quota::default() {
         let old = if remove { Quota::default() } else { usage.quota };
         let quota = Quota { entries: new.entries.or(old.entries), bytes: new.bytes.or(old.bytes) };
-        usage = client.set_quota(dir, quota).await?;
+        usage = client.admin().set_quota(dir, quota).await?;
         if !json {
             println!("changed the quota of {}", printable(dir));
         }
@@ -36,7 +36,7 @@ pub async fn show_or_set(
 }
 
 pub async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
-    let items = client.quotas().await?;
+    let items = client.admin().quotas().await?;
     if json {
         items.iter().for_each(|item| print_json(&as_json(&item.path, &item.usage)));
     } else if items.is_empty() {

@@ -56,7 +56,11 @@ impl WaitProgress {
 
 /// Fetches the replica counts. `None` if the masters are too old to report them.
 async fn fetch_health(client: &Client) -> anyhow::Result<Option<Health>> {
-    if client.status().await?.knows(Feature::Health) { Ok(Some(client.health().await?)) } else { Ok(None) }
+    if client.admin().status().await?.knows(Feature::Health) {
+        Ok(Some(client.admin().health().await?))
+    } else {
+        Ok(None)
+    }
 }
 
 /// Names the file of each listed chunk that has no live replica.
@@ -67,7 +71,7 @@ async fn show_unreadable_files(client: &Client, items: &[RepairItem], all: bool)
         println!("without a live replica:");
     }
     for item in unreadable {
-        match client.explain(item.handle).await {
+        match client.admin().explain(item.handle).await {
             Ok(report) => println!("  {}", describe_owner(item.handle, &report)),
             Err(error) if error.code() == Some(Code::NoSuchChunk) => {
                 println!("  {} has just been deleted.", item.handle);
@@ -122,13 +126,13 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
         let health = fetch_health(client).await?;
         let lacking = match &health {
             Some(health) => health.lacking(),
-            None => client.status().await?.degraded,
+            None => client.admin().status().await?.degraded,
         };
-        let (items, count) = client.repairs().await?;
+        let (items, count) = client.admin().repairs().await?;
         let coded = CodedRepairs::fetch(client, &items).await?;
         let in_vain = match &health {
             Some(health) if wait && lacking > 0 => {
-                let servers = Drains::fetch(client).await?.usable_servers(&client.stores().await?);
+                let servers = Drains::fetch(client).await?.usable_servers(&client.admin().stores().await?);
                 repair_blocker(health, servers).or_else(|| rebuild_blocker(&items, &coded, servers))
             }
             _ => None,
@@ -167,7 +171,7 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
             return Ok(());
         }
         let up: BTreeSet<ServerId> =
-            client.stores().await?.iter().filter(|s| s.up).map(|s| s.server).collect();
+            client.admin().stores().await?.iter().filter(|s| s.up).map(|s| s.server).collect();
         let now = if waiting.is_due() { present_state(client).await } else { None };
         if let Some(trash) =
             now.as_ref().map(|now| now.thinned_trash).filter(|trash| lacking > 0 && *trash >= lacking)
@@ -206,9 +210,9 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
 }
 
 pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool) -> anyhow::Result<()> {
-    let Remaining { loss, unreadable, down } = client.remaining(store).await?;
+    let Remaining { loss, unreadable, down } = client.admin().remaining(store).await?;
     if yes {
-        let done = client.give_up(store).await;
+        let done = client.admin().give_up(store).await;
         with_drain_advice(client, store, done).await?;
     }
     if json {

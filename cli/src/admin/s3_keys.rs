@@ -16,7 +16,7 @@ use serde_json::json;
 /// Fails without a client certificate, since in an open cluster the masters cannot authenticate a gateway.
 pub fn ensure_certificate(client: &Client) -> anyhow::Result<()> {
     ensure!(
-        client.has_certificate(),
+        client.admin().has_certificate(),
         "S3 keys and gateways need a cluster with certificates. If this one is open, `cairn admin security permissive` \
          gives it some, and its clients go on as before. Otherwise name a credential file with --cluster"
     );
@@ -43,7 +43,7 @@ pub async fn add(client: &Client, new: &NewClient, root: FileId, json: bool) -> 
         ms: new.lifetime_ms(),
         ..unrestricted_key(name.clone(), &pair)
     };
-    let who = Principal::Client(client.add_s3_key(key).await?);
+    let who = Principal::Client(client.admin().add_s3_key(key).await?);
     let path = match file {
         Some((path, file)) => {
             certificates::write_credential_file(client, who, name, file, &pair.to_exports()).await?;

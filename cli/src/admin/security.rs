@@ -117,7 +117,7 @@ async fn make_permissive(cluster: &Option<String>, config: Option<&Path>, json: 
         Err(error) if config.is_some() => return Err(error),
         // A client with a certificate needs no local master to make the cluster permissive.
         Err(error) => match find_cluster::find(cluster).and_then(|config| Ok(Client::new(config)?)) {
-            Ok(client) if client.has_certificate() => None,
+            Ok(client) if client.admin().has_certificate() => None,
             _ => return Err(error),
         },
     };
@@ -129,8 +129,8 @@ async fn make_permissive(cluster: &Option<String>, config: Option<&Path>, json: 
     };
     let on_wait = wait_notifier(&reached);
     let client = Client::connect_telling(reached, on_wait).await?;
-    let Some(local) = local.filter(|_| !client.has_certificate()) else {
-        client.require_certificates(false).await?;
+    let Some(local) = local.filter(|_| !client.admin().has_certificate()) else {
+        client.admin().require_certificates(false).await?;
         print_as(
             json,
             &json!({"security": "permissive"}),
@@ -168,7 +168,7 @@ async fn make_permissive(cluster: &Option<String>, config: Option<&Path>, json: 
 /// Whether the cluster has a certificate authority. The masters refuse `members` to any caller without a
 /// certificate, but the error code is `Unexpected` only if they have no authority.
 async fn has_authority(client: &Client) -> anyhow::Result<bool> {
-    match client.members().await {
+    match client.admin().members().await {
         Err(client::Error::Refused(refusal)) if refusal.code == Code::Unexpected => Ok(false),
         Ok(_) | Err(client::Error::Refused(_)) => Ok(true),
         Err(error) => Err(error.into()),
@@ -201,7 +201,7 @@ async fn resumable_admin_file(local: &LocalMaster) -> anyhow::Result<Option<Clie
     if local.has_pending_authority() {
         return Ok(Some(file));
     }
-    match admin_client(&file)?.members().await {
+    match admin_client(&file)?.admin().members().await {
         Ok(_) => Ok(Some(file)),
         // The earlier run ended before it passed the certificate authority to the master.
         Err(client::Error::Refused(_)) => Ok(None),
@@ -224,8 +224,12 @@ async fn wait_for_certificates(
 ) -> anyhow::Result<()> {
     let mut printed = String::new();
     loop {
-        let found =
-            async { client::Result::Ok((administrator.members().await?, administrator.stores().await?)) };
+        let found = async {
+            client::Result::Ok((
+                administrator.admin().members().await?,
+                administrator.admin().stores().await?,
+            ))
+        };
         let wanting = match found.await {
             Ok((members, stores)) => {
                 let have: BTreeSet<Principal> = members.iter().map(|member| member.who).collect();
@@ -259,7 +263,7 @@ async fn wait_for_certificates(
 /// The address of a master that does not answer.
 async fn find_unresponsive<'a>(client: &Client, masters: &'a [String]) -> Option<&'a str> {
     for addr in masters {
-        if client.identity_of(addr).await.is_none() {
+        if client.admin().identity_of(addr).await.is_none() {
             return Some(addr);
         }
     }
@@ -271,11 +275,11 @@ async fn require_certificates(cluster: &Option<String>, cut_off: bool, json: boo
     let on_wait = wait_notifier(&config);
     let client = Client::connect_telling(config, on_wait).await?;
     ensure!(
-        client.has_certificate(),
+        client.admin().has_certificate(),
         "this needs the credential file of an administrator. In an open cluster, begin with `cairn admin security \
          permissive`; it makes one"
     );
-    let callers = client.callers_without_certificate().await?;
+    let callers = client.admin().callers_without_certificate().await?;
     for PlainCaller { addr, caller, idle_ms, .. } in &callers {
         let text = format!("{addr:<22} {caller:?}, last request {} s ago", idle_ms / 1000);
         print_as(json, &json!({"addr": addr, "kind": format!("{caller:?}"), "idle_ms": idle_ms}), text);
@@ -299,7 +303,7 @@ async fn require_certificates(cluster: &Option<String>, cut_off: bool, json: boo
             away.len()
         );
     }
-    client.require_certificates(true).await?;
+    client.admin().require_certificates(true).await?;
     if let Some(dir) = cluster_dir(cluster) {
         let dir = dir.canonicalize()?;
         if let Some(file) = install_admin_file(&dir)? {
@@ -314,8 +318,9 @@ async fn require_certificates(cluster: &Option<String>, cut_off: bool, json: boo
 /// The chunkservers that are down and have missed the issuing of certificates. Running chunkservers without a
 /// certificate appear in `callers_without_certificate` instead.
 async fn chunkservers_without_certificate(client: &Client) -> anyhow::Result<BTreeSet<ServerId>> {
-    let members: BTreeSet<Principal> = client.members().await?.iter().map(|member| member.who).collect();
-    let stores = client.stores().await?;
+    let members: BTreeSet<Principal> =
+        client.admin().members().await?.iter().map(|member| member.who).collect();
+    let stores = client.admin().stores().await?;
     let away = stores.iter().filter(|store| !store.up && !store.given_up).map(|store| store.server);
     Ok(away.filter(|server| !members.contains(&Principal::Server(*server))).collect())
 }

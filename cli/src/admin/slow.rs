@@ -31,11 +31,11 @@ pub async fn run(config: Config, number: Option<&str>, json: bool) -> anyhow::Re
 
 /// Returns the slow requests of masters and stores, oldest first, and the masters that did not reply.
 async fn collect(client: &Client) -> anyhow::Result<(Vec<ServerRequest>, Vec<String>)> {
-    let statuses = client.statuses().await;
+    let statuses = client.admin().statuses().await;
     let Some(latest) = no_leader::latest(&statuses) else {
         bail!("no master answers; `cairn admin health` says what to do");
     };
-    let asked = latest.masters.iter().map(|(_, addr, _)| client.list_slow_requests(addr));
+    let asked = latest.masters.iter().map(|(_, addr, _)| client.admin().list_slow_requests(addr));
     let answers = futures::future::join_all(asked).await;
     let mut found = vec![];
     let mut silent = vec![];

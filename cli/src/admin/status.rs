@@ -70,7 +70,7 @@ async fn masters_behind(client: &Client, answers: &BTreeMap<u64, Status>) -> Opt
     if answers.values().all(|status| status.applied >= applied) {
         return None;
     }
-    let report = client.within(LEADER_TIMEOUT, client.health_report()).await?.ok()?;
+    let report = client.within(LEADER_TIMEOUT, client.admin().health_report()).await?.ok()?;
     let behind = report.problems.iter().find(|problem| problem.is(ProblemCode::MasterBehind))?;
     Some(format!(
         "{} cannot keep up with the log: `cairn admin health` says what to do",
@@ -84,7 +84,7 @@ impl MasterAnswers {
         let client = Client::new(config.clone())?;
         let query = |addr: String| {
             let client = &client;
-            async move { tokio::join!(client.status_of(&addr), client.version_of(&addr)) }
+            async move { tokio::join!(client.admin().status_of(&addr), client.admin().version_of(&addr)) }
         };
         let all = async {
             let mut known = config.masters.clone();
@@ -106,7 +106,7 @@ impl MasterAnswers {
             let findings = crate::admin::masters::check_membership(&client, &members, &answers).await;
             (answers, versions, findings)
         };
-        let mut asked = std::pin::pin!(client.health());
+        let mut asked = std::pin::pin!(client.admin().health());
         let ((answers, versions, mut findings), mut health) =
             tokio::join!(all, client.within(LEADER_TIMEOUT, &mut asked));
         if health.is_none() && can_elect_leader(&answers) {
@@ -115,7 +115,7 @@ impl MasterAnswers {
         if matches!(health, Some(Ok(_))) && !has_majority(&answers) {
             // A leader that has lost its quorum keeps replying for up to one election timeout.
             tokio::time::sleep(Duration::from_millis(ELECTION_MS_MAX)).await;
-            health = client.within(LEADER_TIMEOUT, client.health()).await;
+            health = client.within(LEADER_TIMEOUT, client.admin().health()).await;
         }
         let refusal = match &health {
             Some(Err(client::Error::Refused(refusal))) if answers.is_empty() => Some(refusal.to_string()),
@@ -127,8 +127,8 @@ impl MasterAnswers {
         let mut backups = None;
         if health.is_some() {
             findings.problems.extend(masters_behind(&client, &answers).await);
-            security = client.within(LEADER_TIMEOUT, client.security()).await.and_then(Result::ok);
-            erasure = client.within(LEADER_TIMEOUT, client.erasure(b"/")).await.and_then(Result::ok);
+            security = client.within(LEADER_TIMEOUT, client.admin().security()).await.and_then(Result::ok);
+            erasure = client.within(LEADER_TIMEOUT, client.admin().erasure(b"/")).await.and_then(Result::ok);
             backups = client
                 .within(LEADER_TIMEOUT, client.admin().backup_status())
                 .await

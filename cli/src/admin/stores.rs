@@ -17,17 +17,17 @@ struct StoreRow<'a> {
 
 /// Prints one line for each store. In a narrow terminal, its place and its scrub get lines of their own.
 pub async fn run(client: &Client, json: bool) -> anyhow::Result<()> {
-    let mut stores = client.stores().await?;
-    let labels: BTreeMap<_, _> = client.tiers(b"/").await?.labels.into_iter().collect();
+    let mut stores = client.admin().stores().await?;
+    let labels: BTreeMap<_, _> = client.admin().tiers(b"/").await?.labels.into_iter().collect();
     if !json {
         for store in &mut stores {
             store.rack.extend(labels.get(&store.store).map(|label| format!(" ({label})")));
         }
     }
     let drains = Drains::fetch(client).await?;
-    let details: BTreeMap<_, _> = client.store_details().await?.into_iter().collect();
+    let details: BTreeMap<_, _> = client.admin().store_details().await?.into_iter().collect();
     let scrubs: BTreeMap<_, _> =
-        client.scrubs().await?.into_iter().map(|scrub| (scrub.store, scrub)).collect();
+        client.admin().scrubs().await?.into_iter().map(|scrub| (scrub.store, scrub)).collect();
     let mut rows: Vec<StoreRow> = vec![];
     for info in &stores {
         let is_drained = drains.cover(info);

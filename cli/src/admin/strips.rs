@@ -19,7 +19,7 @@ const CONCURRENT_REQUESTS: usize = 16;
 /// The state of erasure coding. `None` if the masters are of an earlier build, or this client is no
 /// administrator.
 pub async fn fetch_report(client: &Client, path: &[u8]) -> client::Result<Option<ErasureReport>> {
-    match client.erasure(path).await {
+    match client.admin().erasure(path).await {
         Err(error) if matches!(error.code(), Some(Code::UnknownVersion | Code::NoRight)) => Ok(None),
         report => report.map(Some),
     }
@@ -114,8 +114,10 @@ impl CodedRepairs {
             return Ok(CodedRepairs::default());
         }
         // `config` fails for a lost chunk, but `explain` still returns its configuration.
-        let config_of = async |handle| match client.config(handle).await {
-            Err(error) if error.code() == Some(Code::Lost) => Ok(client.explain(handle).await?.config),
+        let config_of = async |handle| match client.admin().config(handle).await {
+            Err(error) if error.code() == Some(Code::Lost) => {
+                Ok(client.admin().explain(handle).await?.config)
+            }
             config => config,
         };
         let ask = async |item: &RepairItem| match config_of(item.handle).await {

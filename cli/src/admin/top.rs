@@ -65,7 +65,7 @@ pub async fn run(client: &Client, Options { once, clients, json }: Options) -> a
 
 /// Fetches the clients' load, as table lines and as JSON objects.
 async fn fetch_client_load(client: &Client) -> anyhow::Result<(Vec<String>, Vec<Value>)> {
-    let loads = client.client_loads().await?;
+    let loads = client.admin().client_loads().await?;
     let loads = loads
         .context("the leading master is of an earlier build, which does not count by client; upgrade it")?;
     Ok((clients::format_table(&loads), loads.iter().map(clients::as_json).collect()))
@@ -73,7 +73,7 @@ async fn fetch_client_load(client: &Client) -> anyhow::Result<(Vec<String>, Vec<
 
 async fn fetch_store_load(client: &Client) -> anyhow::Result<(Vec<String>, Vec<Value>)> {
     let (stores, figures, details) =
-        tokio::try_join!(client.stores(), client.figures(2), client.store_details())?;
+        tokio::try_join!(client.admin().stores(), client.admin().figures(2), client.admin().store_details())?;
     let rows = store_rows(&stores, &figures, &details);
     Ok((format_table(&rows), rows.iter().map(as_json).collect()))
 }

@@ -5,7 +5,7 @@ use client::{Accounts, Client};
 use serde_json::json;
 
 pub async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
-    let all = client.accounts().await?;
+    let all = client.admin().accounts().await?;
     let quotas = all.quotas.iter().map(|item| (Some(printable(&item.path)), item.quota.bytes, item.accounts));
     if !json {
         let heads = ["files", "open", "unfinished", "limit", "trash", "snapshots"];

@@ -37,14 +37,14 @@ pub async fn run(client: &Client, paths: &[OsString], depth: u32, json: bool) ->
 /// The size of a path, and those of the directories below it.
 async fn sizes(client: &Client, typed: &OsStr, depth: u32) -> anyhow::Result<Vec<(Vec<u8>, Usage)>> {
     let root = existing_path(client, typed).await?;
-    let mut all = vec![(root.clone(), client.usage(&root).await?)];
+    let mut all = vec![(root.clone(), client.admin().usage(&root).await?)];
     let is_directory = depth > 0 && client.lookup(&root).await?.kind == FileKind::Directory;
     let mut unlisted = Vec::from_iter(is_directory.then_some((root, depth)));
     while let Some((dir, depth)) = unlisted.pop() {
         let entries = unless_deleted(client.list(&dir).await)?.unwrap_or_default();
         let below = entries.iter().filter(|entry| entry.attr.kind == FileKind::Directory);
         let size = async |path: Vec<u8>| {
-            unless_deleted(client.usage(&path).await).map(|usage| Some(path).zip(usage))
+            unless_deleted(client.admin().usage(&path).await).map(|usage| Some(path).zip(usage))
         };
         let found = futures::stream::iter(below.map(|entry| join(&dir, &entry.name)))
             .map(size)

@@ -33,7 +33,7 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
             if attr.kind != FileKind::Directory {
                 bail!("{}: not a directory, and only directories have snapshots", printable(&dir));
             }
-            let taken = client.take_snapshot(&dir, &name).await;
+            let taken = client.admin().take_snapshot(&dir, &name).await;
             let taken = taken.map_err(|error| explain_error(error, &dir, &name))?;
             let ms = began.elapsed().as_millis() as u64;
             print_as(
@@ -98,12 +98,12 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
             }
             let mut seen = BTreeSet::new();
             names.retain(|name| seen.insert(name.clone()));
-            if names.len() > 1 && client.status().await?.has(Feature::Mirrors) {
-                check_deletions(&client.snapshots_of(attr.file).await?, &dir, &names, force)?;
+            if names.len() > 1 && client.admin().status().await?.has(Feature::Mirrors) {
+                check_deletions(&client.admin().snapshots_of(attr.file).await?, &dir, &names, force)?;
             }
 
             for name in names {
-                match client.delete_snapshot(&dir, name.as_bytes()).await {
+                match client.admin().delete_snapshot(&dir, name.as_bytes()).await {
                     Err(error) if force && error.code() == Some(Code::NotForProduction) => {
                         let delete = |snapshot| SnapshotChange::DeleteByForce { snapshot };
                         manage(&client, OsStr::from_bytes(&dir), &name, delete).await?
@@ -135,15 +135,15 @@ fn check_deletions(
 }
 
 async fn list(client: &Client, dir: Option<OsString>, json: bool) -> anyhow::Result<()> {
-    let mut all = client.snapshots().await?;
+    let mut all = client.admin().snapshots().await?;
     if let Some(dir) = dir {
         let (dir, _) = follow_path(client, &dir).await?;
         all.retain(|s| s.path == dir);
     }
     let mut details = BTreeMap::new();
-    if client.status().await?.has(Feature::Mirrors) {
+    if client.admin().status().await?.has(Feature::Mirrors) {
         for path in all.iter().map(|s| &s.path).collect::<BTreeSet<_>>() {
-            match async { client.snapshots_of(client.lookup(path).await?.file).await }.await {
+            match async { client.admin().snapshots_of(client.lookup(path).await?.file).await }.await {
                 Ok(found) => details.extend(found.snapshots.into_iter().map(|it| (it.number, it))),
                 // The directory has just been moved, or its path is too long for a request.
                 Err(client::Error::Refused(_)) => {}

@@ -34,7 +34,7 @@ pub async fn list(
     let is_read_by_user = !json && std::io::stdout().is_terminal();
     let older = if is_read_by_user { all.len().saturating_sub(TERMINAL_LINES_MAX) } else { 0 };
     let sized = async |entry: TrashEntry| {
-        let usage = if with_sizes { client.usage(&inode_path(entry.file)).await.ok() } else { None };
+        let usage = if with_sizes { client.admin().usage(&inode_path(entry.file)).await.ok() } else { None };
         (entry, usage.map(|usage| usage.bytes))
     };
     let mut entries = futures::stream::iter(all).skip(older).map(sized).buffered(CONCURRENT_REQUESTS);

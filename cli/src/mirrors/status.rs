@@ -10,9 +10,9 @@ use serde_json::json;
 use std::ffi::OsString;
 
 pub async fn status(client: Client, dir: Option<OsString>, json: bool) -> Result<()> {
-    client.wait_for_mirrors().await?;
-    let mut all = client.mirrors().await?;
-    let mut diverged = client.snapshots().await?;
+    client.admin().wait_for_mirrors().await?;
+    let mut all = client.admin().mirrors().await?;
+    let mut diverged = client.admin().snapshots().await?;
     diverged.retain(|snapshot| mirror::is_diverged(&snapshot.name));
     if let Some(dir) = dir {
         let (path, attr) = follow_path(&client, &dir).await?;

@@ -120,7 +120,7 @@ pub async fn send(client: Client, args: Send) -> Result<()> {
 async fn was_restored_since(client: &Client, since_ns: i64) -> Result<bool> {
     let mut query = EventQuery { since_ns, ..EventQuery::default() };
     loop {
-        let page = client.events(query).await?;
+        let page = client.admin().events(query).await?;
         let is_found = page.events.iter().any(|event| event.note.code == RESTORED_EVENT);
         if is_found || !page.has_more {
             return Ok(is_found);

@@ -117,7 +117,7 @@ fn routes(client: Client, requests: Arc<RequestMetrics>, runtime: Handle) -> Rou
     Arc::new(move |request| {
         let is_ready = || {
             // Probe with `stores`, which unlike `status` needs a leader with a majority.
-            let asked = async { tokio::time::timeout(READINESS_TIMEOUT, client.stores()).await };
+            let asked = async { tokio::time::timeout(READINESS_TIMEOUT, client.admin().stores()).await };
             match runtime.block_on(asked) {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(error)) => Err(format!("the masters do not answer: {error}")),

@@ -371,7 +371,7 @@ async fn create_administrator(
     let client = Client::new(Config::of_file(master).map_err(anyhow::Error::msg)?)?;
     let rights = Rights { root: FileId::ROOT, write: true, admin: true };
     let role = Role::Client { rights, ms: None };
-    let (_, file) = client.admit_with_key(&administrator_name(id), role, &key).await?;
+    let (_, file) = client.admin().admit_with_key(&administrator_name(id), role, &key).await?;
     client.close().await;
     Ok(file)
 }

@@ -128,7 +128,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
         Some(client) => {
             print_line(format_args!("  use it: cairn --cluster {} ls /", shell_quote(cluster.dir())));
             print_join_hint(cluster.dir(), client).await;
-            let security = tokio::time::timeout(STATUS_TIMEOUT, client.security()).await;
+            let security = tokio::time::timeout(STATUS_TIMEOUT, client.admin().security()).await;
             if let Ok(Ok(security)) = security
                 && let Some(line) = crate::admin::security::mode_advice(security)
             {

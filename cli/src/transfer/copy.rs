@@ -293,7 +293,7 @@ impl Copier {
 /// Checks that the whole copy fits into the quotas. Disk space is not checked, since the copy shares most of
 /// its data.
 async fn check_quota(client: &Client, from: &[u8], to: &[u8]) -> anyhow::Result<()> {
-    let length = client.usage(from).await.map_or(0, |usage| usage.bytes);
+    let length = client.admin().usage(from).await.map_or(0, |usage| usage.bytes);
     free_space::check(client, to, &printable(from), CopySize { apparent_bytes: length, allocated_bytes: 0 })
         .await
 }

@@ -60,7 +60,8 @@ pub async fn check(client: &Client, to: &[u8], what: &str, size: CopySize) -> an
     let above =
         Vec::from_iter(above.filter(|dir| !crate::support::paths::is_above_own_directory(client, dir)));
     // Ignore errors, since `to` may be new.
-    let usages = above.into_iter().map(|dir| async move { Some((dir, client.usage(dir).await.ok()?)) });
+    let usages =
+        above.into_iter().map(|dir| async move { Some((dir, client.admin().usage(dir).await.ok()?)) });
     let usages: Vec<(&[u8], Usage)> = futures::future::join_all(usages).await.into_iter().flatten().collect();
     let replaced = usages.first().filter(|(at, _)| *at == to).map_or(0, |(_, usage)| usage.bytes);
     let mut least = u64::MAX;
@@ -74,14 +75,14 @@ pub async fn check(client: &Client, to: &[u8], what: &str, size: CopySize) -> an
     }
     let Some((dir, _)) = usages.first() else { return Ok(()) };
     // Older masters do not report free space.
-    let Ok(Some(space)) = client.space(dir).await else { return Ok(()) };
+    let Ok(Some(space)) = client.admin().space(dir).await else { return Ok(()) };
     // Refuse only if the disks are the limit. Two other cases are left to the write, which reports the
     // reason: a total of 0 (no chunk can be placed), and a total equal to a quota (that quota is the limit).
     let is_of_quota = usages.iter().any(|(_, usage)| usage.quota.bytes == Some(space.total));
     let is_of_disks = space.total > 0 && space.free < least && !is_of_quota;
     if is_of_disks
         && lacks_space(space, replaced, size.allocated_bytes)
-        && (size.allocated_bytes > space.total || !client.frees_space().await)
+        && (size.allocated_bytes > space.total || !client.admin().frees_space().await)
     {
         fail_no_space(b"the cluster", space.free, what, size.allocated_bytes)?;
     }

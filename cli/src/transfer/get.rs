@@ -82,7 +82,7 @@ async fn total_bytes(client: &Client, sources: &[OsString]) -> Option<u64> {
     for source in sources {
         let (path, attr) = follow_path(client, source).await.ok()?;
         bytes += match attr.kind {
-            FileKind::Directory => client.usage(&path).await.ok()?.bytes,
+            FileKind::Directory => client.admin().usage(&path).await.ok()?.bytes,
             _ => attr.length,
         };
     }

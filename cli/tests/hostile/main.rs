@@ -71,7 +71,7 @@ fn hostile_frames_do_no_harm_to_any_port() {
     let file = servers.client_file().unwrap();
     let cluster = ClusterId(u64::from_str_radix(&file.cluster, 16).unwrap());
     let mut hostile = Hostile::new(seed, cluster, kept.file, layout.chunks()[0].config.handle);
-    let stores = runtime.block_on(client.stores()).unwrap();
+    let stores = runtime.block_on(client.admin().stores()).unwrap();
     let mut ports: Vec<(SocketAddr, bool)> = stores.iter().map(|s| (s.addr, false)).collect();
     ports.extend(file.masters.iter().map(|m| (m.parse().unwrap(), true)));
     let before: Vec<(u32, u64)> = pids(&servers).into_iter().map(|pid| (pid, resident(pid))).collect();
@@ -123,7 +123,7 @@ fn a_client_that_reads_no_answers_uses_little_memory() {
     runtime.block_on(client.create_with(b"/read", &bytes)).unwrap();
     let file = runtime.block_on(client.lookup(b"/read")).unwrap().file;
     let handle = runtime.block_on(client.layout(file)).unwrap().chunks()[0].config.handle;
-    let stores = runtime.block_on(client.stores()).unwrap();
+    let stores = runtime.block_on(client.admin().stores()).unwrap();
     let addr = stores[0].addr;
     let cluster = ClusterId(u64::from_str_radix(&servers.client_file().unwrap().cluster, 16).unwrap());
     let before: Vec<(u32, u64)> = pids(&servers).into_iter().map(|pid| (pid, resident(pid))).collect();

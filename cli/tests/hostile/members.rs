@@ -95,12 +95,12 @@ fn members_do_no_harm_to_what_they_may_not_change() {
         (file, client.lookup(b"/inside").await.unwrap().file, layout.chunks()[0].config.clone())
     });
     let rights = Rights { root, write: true, admin: false };
-    let admitted = runtime.block_on(client.admit("limited", Role::Client { rights, ms: None }));
+    let admitted = runtime.block_on(client.admin().admit("limited", Role::Client { rights, ms: None }));
     let limited_file = admitted.unwrap().1;
     let limited = Credential::of(&limited_file).unwrap().unwrap();
     let capabilities = runtime.block_on(capabilities(&limited, &limited_file, "/inside/own"));
     assert_eq!(capabilities.len(), 3);
-    let stores = runtime.block_on(client.stores()).unwrap();
+    let stores = runtime.block_on(client.admin().stores()).unwrap();
     // The chunkserver whose certificate was stolen does not store the file.
     let outsider = stores.iter().find(|store| !config.members.contains(&store.store)).unwrap();
     let stolen = credential_of(&servers, &format!("cs{}", outsider.server.0));
@@ -177,8 +177,12 @@ fn members_do_no_harm_to_what_they_may_not_change() {
     }
     println!("{sent} frames sent, {judged} of them decoded and judged");
     assert_eq!(look(), before, "somebody has changed the file or its directory");
-    assert_eq!(runtime.block_on(client.list_s3_keys(None)).unwrap(), [], "somebody has added an S3 key");
-    let now = runtime.block_on(client.stores()).unwrap();
+    assert_eq!(
+        runtime.block_on(client.admin().list_s3_keys(None)).unwrap(),
+        [],
+        "somebody has added an S3 key"
+    );
+    let now = runtime.block_on(client.admin().stores()).unwrap();
     assert!(now.iter().all(|store| store.up || store.store == outsider.store), "{now:?}");
     let logs = logs(&servers);
     assert!(!logs.contains("panicked"), "{logs}");

@@ -107,7 +107,7 @@ fn a_rollback_checks_quotas_first_and_brings_back_the_settings_of_a_directory() 
     let c = TestCluster::smallest();
     run(&c, "mkdir -p /a/d");
     let policy = client::Policy { chunk_bytes: Some(MIB as u64), ..Default::default() };
-    c.runtime.block_on(c.client.set_policy(b"/a/d", policy)).unwrap();
+    c.runtime.block_on(c.client.admin().set_policy(b"/a/d", policy)).unwrap();
     write(&c, "/a/d/f", seeded(3 * MIB + 5, 1));
     // This quota is exceeded, which must not stop the rollback.
     run(&c, "admin quota /a/d --bytes 2MiB");

@@ -55,13 +55,13 @@ fn a_file_with_two_names_returns_to_its_home_and_its_directory_with_its_settings
         let c = TestCluster::smallest();
         run(&c, "mkdir -p /a/cache /a/keep /a/later");
         let policy = client::Policy { chunk_bytes: Some(MIB as u64), ..Default::default() };
-        c.runtime.block_on(c.client.set_policy(b"/a/keep", policy)).unwrap();
+        c.runtime.block_on(c.client.admin().set_policy(b"/a/keep", policy)).unwrap();
         run(&c, "admin quota /a/later --bytes 1GiB");
         write(&c, "/a/keep/file", seeded(MIB, 1));
         c.runtime.block_on(c.client.link(b"/a/keep/file".into(), b"/a/cache/file".into())).unwrap();
         chmod(&c, "/a/keep", 0o750);
         let state = || {
-            let bytes = c.runtime.block_on(c.client.usage(b"/a/keep")).unwrap().bytes;
+            let bytes = c.runtime.block_on(c.client.admin().usage(b"/a/keep")).unwrap().bytes;
             (bytes, mode(&c, "/a/keep"), run(&c, "admin policy /a/keep"), run(&c, "admin quota"))
         };
         let before = state();

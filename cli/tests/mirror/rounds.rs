@@ -115,7 +115,7 @@ impl Lane {
                 mirror::end_mirror(&self.directory(1).await, None, false).await.unwrap();
             }
             change(copy, &[&path], 8, rng).await;
-            copy.send_reports().await.unwrap();
+            copy.write_reports().send().await.unwrap();
         }
         for _ in 0..if has_kills { rng.random_range(1..=2) } else { 0 } {
             let victims = [
@@ -173,7 +173,7 @@ impl Lane {
     async fn lose_goal(&self) {
         let Some(transfer) = self.snapshots(1).await.state.transfer else { return };
         // A receiver that still ended the transfer would have a snapshot that the source lacks.
-        self.clients[1].revoke(transfer.receiver).await.unwrap();
+        self.clients[1].admin().revoke(transfer.receiver).await.unwrap();
         let goal = self.snapshots(1).await.state.transfer.and_then(|it| it.goal);
         let all = self.snapshots(0).await;
         if let Some(goal) = goal.and_then(|goal| all.identified(goal)) {
@@ -190,6 +190,7 @@ impl Lane {
             client.mkdir(format!("{top}/{name}").as_bytes(), true, 0o755).await.unwrap();
         }
         source
+            .admin()
             .set_policy(top.as_bytes(), Policy { chunk_bytes: Some(1 << 20), ..Policy::default() })
             .await
             .unwrap();

@@ -120,7 +120,7 @@ fn a_transfer_that_a_quota_stops_continues_when_there_is_room() {
     (0..20).for_each(|n| write(&c, &format!("/a/{n}"), "x"));
     run(&c, "mkdir /b");
     let set = |entries| {
-        c.runtime.block_on(c.client.set_quota(b"/b", client::Quota { entries, bytes: None })).unwrap()
+        c.runtime.block_on(c.client.admin().set_quota(b"/b", client::Quota { entries, bytes: None })).unwrap()
     };
     let stream = send(&c, "1", None);
     set(Some(10));
@@ -331,7 +331,7 @@ fn the_sample_of_format_1_is_received() {
 fn make_sample(c: &TestCluster) -> Vec<u8> {
     run(c, "mkdir -p /a/random /a/gone");
     c.runtime.block_on(async {
-        c.client.wait_for_mirrors().await.unwrap();
+        c.client.admin().wait_for_mirrors().await.unwrap();
         change(&c.client, &["/a/random"], 120, &mut StdRng::seed_from_u64(1)).await;
         c.client.mkdir(b"/a/random/bucket", false, 0o755).await.unwrap();
         put_object(&c.client, b"/a/random/bucket", &mut StdRng::seed_from_u64(1)).await.unwrap();

@@ -16,7 +16,7 @@ pub fn letters(len: usize, seed: u64) -> Vec<u8> {
 pub async fn make_archive(client: &Client) {
     client.mkdir(b"/archive", false, 0o755).await.unwrap();
     let policy = Policy { chunk_bytes: Some(2 * MIB as u64), ..Policy::default() };
-    client.set_policy(b"/archive", policy).await.unwrap();
+    client.admin().set_policy(b"/archive", policy).await.unwrap();
 }
 
 /// Has the files of `/archive` coded, and waits for this one. Returns its chunks.

@@ -31,7 +31,7 @@ pub fn start_gateway(cluster: &Cluster, runtime: &Runtime, client: &Client) -> (
         let id = "TESTKEYID".into();
         let secret = Secret(SECRET.into());
         let key = NewS3Key { name, id, secret, root: FileId::ROOT, write: true, ms: None };
-        client.add_s3_key(key).await.unwrap();
+        client.admin().add_s3_key(key).await.unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let serving = gateway.clone();

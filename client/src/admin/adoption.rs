@@ -2,7 +2,7 @@
 
 use crate::masters::unpack;
 use crate::support::error::if_supported;
-use crate::{Admin, Client, FileKind, Result};
+use crate::{Admin, FileKind, Result};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{MasterRequest, Mutation, Policy};
 use common::wire::path::inode_path;
@@ -60,14 +60,14 @@ impl TotalGrowth {
     }
 }
 
-impl Client {
+impl Admin<'_> {
     /// Applies the current replication and label policy to all existing files below a directory. The data
     /// moves in the background. Returns the number of file names below it. An interrupted call can be
     /// repeated.
     ///
     /// # Errors
     /// `Busy` if files with another policy keep arriving in the directory.
-    pub async fn apply_policy_to_existing(&self, path: &[u8]) -> Result<u64> {
+    pub async fn apply_policy_to_existing(self, path: &[u8]) -> Result<u64> {
         let directory = self.directory_to_adopt(path).await?;
         for _ in 0..=REPEATED_PASSES_MAX {
             match if_supported(self.adopt_by_survey(directory).await)? {
@@ -83,7 +83,7 @@ impl Client {
 
     async fn directory_to_adopt(&self, path: &[u8]) -> Result<FileId> {
         self.wait_for_tiers().await?;
-        let attr = self.lookup(path).await?;
+        let attr = self.client.lookup(path).await?;
         let code = match attr.kind {
             _ if attr.file.is_in_snapshot() => Code::ReadOnly,
             FileKind::Directory => return Ok(attr.file),
@@ -93,7 +93,7 @@ impl Client {
     }
 
     async fn survey_page(&self, survey: PolicySurvey) -> Result<SurveyPage> {
-        unpack!(self.ask(MasterRequest::Survey(Box::new(survey))).await?, Survey, "survey policies")
+        unpack!(self.client.ask(MasterRequest::Survey(Box::new(survey))).await?, Survey, "survey policies")
     }
 
     /// Makes one pass over the files below a directory.
@@ -119,7 +119,7 @@ impl Client {
         let mut names = 0;
         while let Some((directory, after)) = directories.pop() {
             let (entries, has_more) =
-                match self.list_page(&inode_path(directory), &after, LIST_PAGE_MAX).await {
+                match self.client.list_page(&inode_path(directory), &after, LIST_PAGE_MAX).await {
                     // The directory was deleted meanwhile.
                     Err(error) if error.code() == Some(Code::NoSuchFileId) => continue,
                     page => page?,
@@ -142,16 +142,14 @@ impl Client {
     async fn adopt_policy(&self, mut files: Vec<FileId>) -> Result<()> {
         let mut first = 0;
         while !files.is_empty() {
-            let reply = self.mutate(Mutation::AdoptPolicy { files, first }).await?;
+            let reply = self.client.mutate(Mutation::AdoptPolicy { files, first }).await?;
             files = unpack!(reply, Unfinished, "adopt a policy")?;
             first += ADOPTED_CHUNKS_MAX;
         }
         Ok(())
     }
-}
 
-impl Admin<'_> {
-    /// The space that [`Client::apply_policy_to_existing`] would lack, after [`Client::set_policy`] with
+    /// The space that [`Admin::apply_policy_to_existing`] would lack, after [`Admin::set_policy`] with
     /// `proposed` if there is one. This changes nothing. Masters of version 0.5 or earlier cannot tell, and
     /// report no lack.
     pub async fn space_lack_of_existing(
@@ -159,12 +157,12 @@ impl Admin<'_> {
         path: &[u8],
         proposed: Option<Policy>,
     ) -> Result<Option<SpaceLack>> {
-        let directory = self.client.directory_to_adopt(path).await?;
+        let directory = self.directory_to_adopt(path).await?;
         let mut labels = BTreeMap::<String, TotalGrowth>::new();
         let mut next = Some(FileId(0));
         while let Some(from) = next {
             let survey = PolicySurvey { directory, proposed: proposed.clone(), from };
-            let Some(page) = if_supported(self.client.survey_page(survey).await)? else { return Ok(None) };
+            let Some(page) = if_supported(self.survey_page(survey).await)? else { return Ok(None) };
             for growth in &page.growth {
                 labels.entry(growth.label.clone()).or_default().add(growth);
             }

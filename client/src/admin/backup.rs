@@ -16,9 +16,9 @@ pub struct Backup<'a> {
     offset: u64,
 }
 
-impl Client {
+impl<'a> Admin<'a> {
     /// Begins an online backup of the masters' state, as of the first request for data.
-    pub async fn backup(&self) -> Result<Backup<'_>> {
+    pub async fn backup(self) -> Result<Backup<'a>> {
         let status = self.status().await?;
         if !status.knows(Feature::Backups) {
             let known = status.rules.1;
@@ -26,11 +26,9 @@ impl Client {
             let why = format!("the leading master knows rules {known}, backups need {needed}: update it");
             return Err(needs_upgrade(why));
         }
-        Ok(Backup { client: self, id: rand::random(), offset: 0 })
+        Ok(Backup { client: self.client, id: rand::random(), offset: 0 })
     }
-}
 
-impl Admin<'_> {
     /// The last backup and the schedule. `None` if the leading master is of an earlier version.
     pub async fn backup_status(self) -> Result<Option<BackupStatus>> {
         let reply = if_supported(self.client.ask(MasterRequest::BackupStatus).await)?;
@@ -39,7 +37,7 @@ impl Admin<'_> {
 
     /// Tells the masters of a backup or of its schedule. Returns false if they cannot record that yet.
     pub async fn record_backups(self, change: BackupChange) -> Result<bool> {
-        if !self.client.status().await?.has(Feature::BackupRecords) {
+        if !self.status().await?.has(Feature::BackupRecords) {
             return Ok(false);
         }
         self.client.mutate(Mutation::Backups(change)).await.map(|_| true)

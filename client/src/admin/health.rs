@@ -2,7 +2,7 @@
 
 use crate::masters::unpack;
 use crate::support::error::{if_supported, needs_upgrade};
-use crate::{Admin, Client, Error, Result};
+use crate::{Admin, Error, Result};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation, Status};
 use common::wire::health::outlook::{Absence, Impact};
 use common::wire::health::{HealthReport, IncidentReport};
@@ -17,16 +17,21 @@ const LEADER_TIMEOUT: Duration = Duration::from_millis(6500);
 /// If the leader has not replied after this time, each master is queried to see whether a quorum is up.
 const QUORUM_CHECK_AFTER: Duration = Duration::from_millis(1500);
 
-impl Client {
+impl Admin<'_> {
     /// Declares that the cluster is small on purpose. Its health report then has no warning about too few
     /// masters or servers, until there are fewer than now. `false` takes that back.
     ///
     /// # Errors
     /// This client is no administrator, or a master is of an earlier version.
-    pub async fn accept_size(&self, is_accepted: bool) -> Result<()> {
-        self.wait_for_feature(Feature::AcceptSize, |what| tracing::info!("waiting for {what}")).await?;
+    pub async fn accept_size(self, is_accepted: bool) -> Result<()> {
+        self.client
+            .wait_for_feature(Feature::AcceptSize, |what| tracing::info!("waiting for {what}"))
+            .await?;
         let voters = self.status().await?.masters.iter().filter(|(_, _, votes)| *votes).count();
-        self.mutate(Mutation::AcceptSize { voters: is_accepted.then_some(voters as u32) }).await.map(drop)
+        self.client
+            .mutate(Mutation::AcceptSize { voters: is_accepted.then_some(voters as u32) })
+            .await
+            .map(drop)
     }
 
     /// The problems of the cluster, each with a remedy. If the masters have no leader, the report contains
@@ -34,7 +39,7 @@ impl Client {
     ///
     /// # Errors
     /// The masters refuse this client, or are of an earlier version.
-    pub async fn health_report(&self) -> Result<HealthReport> {
+    pub async fn health_report(self) -> Result<HealthReport> {
         let why = "the masters are of an earlier version, which does not report problems; update them";
         let report = self.report_by(MasterRequest::HealthReport).await?;
         Ok(report.ok_or_else(|| needs_upgrade(why))?.health)
@@ -44,10 +49,10 @@ impl Client {
     async fn report_by(&self, request: MasterRequest) -> Result<Option<IncidentReport>> {
         let alone = |health| Some(IncidentReport { health, incidents: vec![] });
         let began = Instant::now();
-        let deadline = began + LEADER_TIMEOUT.min(self.inner.config.deadline);
-        let masters = &self.inner.masters;
+        let deadline = began + LEADER_TIMEOUT.min(self.client.inner.config.deadline);
+        let masters = &self.client.inner.masters;
         let mut asked = pin!(masters.in_foreground(masters.ask_until(&request, deadline)));
-        let answer = match self.within(QUORUM_CHECK_AFTER, &mut asked).await {
+        let answer = match self.client.within(QUORUM_CHECK_AFTER, &mut asked).await {
             Some(answer) => answer,
             None => {
                 // Without a quorum no leader can be elected, so there is no point in waiting.
@@ -71,26 +76,25 @@ impl Client {
 
     /// The report if no leader has answered since `began`. The masters know for how much longer they had none.
     async fn report_without_leader(&self, answers: BTreeMap<u64, Status>, began: Instant) -> HealthReport {
-        let age = self.inner.masters.group().outage_age(&answers).await.max(began.elapsed());
-        let mut problem = no_leader::problem(&answers, self.masters(), age);
-        if let Some((addr, why)) = self.masters().iter().find_map(|addr| Some((addr, why_unresolved(addr)?)))
+        let age = self.client.inner.masters.group().outage_age(&answers).await.max(began.elapsed());
+        let mut problem = no_leader::problem(&answers, self.client.masters(), age);
+        if let Some((addr, why)) =
+            self.client.masters().iter().find_map(|addr| Some((addr, why_unresolved(addr)?)))
         {
             problem.remedy = format!("This machine cannot find {addr}: {why}. {}", problem.remedy);
         }
         HealthReport { problems: vec![problem], ..HealthReport::default() }
     }
-}
 
-impl Admin<'_> {
-    /// Like [`Client::health_report`], with the failures that cause the problems. Masters of earlier versions name
+    /// Like [`Admin::health_report`], with the failures that cause the problems. Masters of earlier versions name
     /// none, and neither does any master to a client that is limited to a directory.
     ///
     /// # Errors
     /// The masters refuse this client.
     pub async fn incidents(self) -> Result<IncidentReport> {
-        match self.client.report_by(MasterRequest::Incidents).await? {
+        match self.report_by(MasterRequest::Incidents).await? {
             Some(report) => Ok(report),
-            None => Ok(IncidentReport { health: self.client.health_report().await?, incidents: vec![] }),
+            None => Ok(IncidentReport { health: self.health_report().await?, incidents: vec![] }),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Probes the network path to a store with a frame of the maximum size. On a network where machines or
 //! switches differ in their MTU, small messages pass and data does not.
 
-use crate::Client;
+use super::Admin;
 use crate::chunk::connections::ConnClass;
 use bytes::Bytes;
 use common::limits::{PIECE_BYTES_MAX, WRITE_BYTES_MAX};
@@ -26,17 +26,20 @@ pub enum Probe {
 }
 
 #[doc(hidden)]
-impl Client {
+impl Admin<'_> {
     /// Sends a store a frame of the maximum size. The store refuses it without writing anything, because it
     /// belongs to a write that would be too long.
-    pub async fn probe(&self, store: StoreId) -> Probe {
-        let conn = match self.inner.io.conn(store, ConnClass::Bulk).await {
+    pub async fn probe(self, store: StoreId) -> Probe {
+        let conn = match self.client.inner.io.conn(store, ConnClass::Bulk).await {
             Ok(conn) => conn,
             Err(error) => return Probe::Unreachable(error.to_string()),
         };
         let data = Bytes::from(vec![0; PIECE_BYTES_MAX]);
         let message = ClientChunk::Push {
-            request: RequestId { client: self.inner.io.writer().session().requests().client(), seq: 0 },
+            request: RequestId {
+                client: self.client.inner.io.writer().session().requests().client(),
+                seq: 0,
+            },
             handle: ChunkHandle::HOLE,
             index: 0,
             total: WRITE_BYTES_MAX as u32 + 1,

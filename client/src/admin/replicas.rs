@@ -1,43 +1,44 @@
 //! Inspects chunks and their replicas.
 
+use super::Admin;
 use crate::chunk::control::ReplicaView;
 use crate::chunk::read::ReadFailure;
 use crate::masters::unpack;
-use crate::{Client, Error, Result};
+use crate::{Error, Result};
 use common::wire::client_chunk::ClientChunk;
 use common::wire::client_master::{ChunkReport, Health, MasterReply, MasterRequest, RepairItem};
 use common::wire::{ChunkConfig, Late};
 use common::{ChunkHandle, Code, StoreId};
 
-impl Client {
+impl Admin<'_> {
     /// Under-replicated chunks, ordered by ascending number of live replicas, and their total number.
-    pub async fn repairs(&self) -> Result<(Vec<RepairItem>, u64)> {
-        match self.ask(MasterRequest::Repairs).await? {
+    pub async fn repairs(self) -> Result<(Vec<RepairItem>, u64)> {
+        match self.client.ask(MasterRequest::Repairs).await? {
             MasterReply::Repairs { items, count } => Ok((items, count)),
             _ => Err(Error::Unexpected("repairs")),
         }
     }
 
     /// Counts chunks by their number of live replicas. Needs masters with `Feature::Health`.
-    pub async fn health(&self) -> Result<Health> {
-        unpack!(self.ask(MasterRequest::Health).await?, Health, "health")
+    pub async fn health(self) -> Result<Health> {
+        unpack!(self.client.ask(MasterRequest::Health).await?, Health, "health")
     }
 
     /// Everything that the leader knows of a chunk.
-    pub async fn explain(&self, handle: ChunkHandle) -> Result<ChunkReport> {
-        unpack!(self.ask(MasterRequest::Explain { handle }).await?, Explained, "explain")
+    pub async fn explain(self, handle: ChunkHandle) -> Result<ChunkReport> {
+        unpack!(self.client.ask(MasterRequest::Explain { handle }).await?, Explained, "explain")
     }
 
     /// The configuration of a chunk.
     #[doc(hidden)]
-    pub async fn config(&self, handle: ChunkHandle) -> Result<ChunkConfig> {
-        self.inner.io.chunk_config(handle).await
+    pub async fn config(self, handle: ChunkHandle) -> Result<ChunkConfig> {
+        self.client.inner.io.chunk_config(handle).await
     }
 
     /// The state of a chunk at one of its replicas.
     #[doc(hidden)]
-    pub async fn replica(&self, config: &ChunkConfig, store: StoreId) -> Result<ReplicaView> {
-        let view = self.inner.io.stat_replica(config, store).await;
+    pub async fn replica(self, config: &ChunkConfig, store: StoreId) -> Result<ReplicaView> {
+        let view = self.client.inner.io.stat_replica(config, store).await;
         let what = || format!("{} on {store}", config.handle);
         view.map_err(|failure| Error::Unreadable { what: what(), last: failure.reason })
     }
@@ -46,7 +47,7 @@ impl Client {
     /// ends before. The data is verified. `Code::Corrupt` means that the replica is damaged.
     #[doc(hidden)]
     pub async fn read_replica(
-        &self,
+        self,
         config: &ChunkConfig,
         store: StoreId,
         offset: u64,
@@ -54,8 +55,8 @@ impl Client {
     ) -> Result<Vec<bytes::Bytes>> {
         let msg =
             ClientChunk::Read { handle: config.handle, offset, len, stale: false, from_disk: Late(true) };
-        self.inner.io.caps().pay_bytes(len.into()).await;
-        let read = self.inner.io.request_data(config, store, msg, len).await;
+        self.client.inner.io.caps().pay_bytes(len.into()).await;
+        let read = self.client.inner.io.request_data(config, store, msg, len).await;
         read.map_err(|failure| read_error(config.handle, store, failure))
     }
 
@@ -63,22 +64,22 @@ impl Client {
     /// is verified, and never decoded. `Code::Corrupt` means that the strip is damaged or missing.
     #[doc(hidden)]
     pub async fn read_strip(
-        &self,
+        self,
         config: &ChunkConfig,
         store: StoreId,
         offset: u64,
         len: u32,
     ) -> Result<Vec<bytes::Bytes>> {
         let msg = ClientChunk::ReadStrip { handle: config.handle, offset, len, from_disk: Late(true) };
-        self.inner.io.caps().pay_bytes(len.into()).await;
-        let read = self.inner.io.request_data(config, store, msg, len).await;
+        self.client.inner.io.caps().pay_bytes(len.into()).await;
+        let read = self.client.inner.io.request_data(config, store, msg, len).await;
         read.map_err(|failure| read_error(config.handle, store, failure))
     }
 
     /// Reports a replica that differs from the others. The masters remove it and add a new one.
     #[doc(hidden)]
-    pub async fn condemn(&self, handle: ChunkHandle, epoch: common::Epoch, store: StoreId) -> Result<()> {
-        self.ask(MasterRequest::Condemn { handle, epoch, store }).await.map(drop)
+    pub async fn condemn(self, handle: ChunkHandle, epoch: common::Epoch, store: StoreId) -> Result<()> {
+        self.client.ask(MasterRequest::Condemn { handle, epoch, store }).await.map(drop)
     }
 }
 

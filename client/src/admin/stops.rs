@@ -2,19 +2,19 @@
 
 use crate::masters::unpack;
 use crate::support::error::{if_supported, needs_upgrade};
-use crate::{Admin, Client, Result};
+use crate::{Admin, Result};
 use common::wire::client_master::{MaintenanceItem, MasterRequest};
 use common::wire::health::stops::{StopAction, StopCost, StopVerdict};
 use common::{Code, Principal, Refusal, ServerId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-impl Client {
+impl Admin<'_> {
     /// Checks whether the cluster can spare a master or chunkserver, and begins or ends its maintenance as
     /// `wish` says, if the verdict allows that.
-    pub async fn plan_stop(&self, who: Principal, wish: StopAction) -> Result<StopVerdict> {
+    pub async fn plan_stop(self, who: Principal, wish: StopAction) -> Result<StopVerdict> {
         let verdicts =
-            match (if_supported(self.ask(MasterRequest::Stop { who: Some(who), wish }).await)?, who) {
+            match (if_supported(self.client.ask(MasterRequest::Stop { who: Some(who), wish }).await)?, who) {
                 (Some(reply), _) => unpack!(reply, Stops, "a verdict")?,
                 (None, Principal::Server(server)) => self.plan_stop_with_old_masters(server, wish).await?,
                 (None, _) => return Err(needs_upgrade("the masters are of an earlier build: upgrade them")),
@@ -24,8 +24,8 @@ impl Client {
     }
 
     /// The verdicts on the masters and chunkservers that are in maintenance.
-    pub async fn planned_stops(&self) -> Result<Vec<StopVerdict>> {
-        if let Some(reply) = if_supported(self.ask(MasterRequest::Stops).await)? {
+    pub async fn planned_stops(self) -> Result<Vec<StopVerdict>> {
+        if let Some(reply) = if_supported(self.client.ask(MasterRequest::Stops).await)? {
             return unpack!(reply, Stops, "verdicts");
         }
 
@@ -75,9 +75,7 @@ impl Client {
         }
         Ok(verdicts)
     }
-}
 
-impl Admin<'_> {
     /// Begins a maintenance of `ms` milliseconds for all of these servers or for none, as for those of one
     /// host. Returns the verdicts on all, or else only those that cost more than `accepts`.
     ///
@@ -85,7 +83,7 @@ impl Admin<'_> {
     /// on each other's servers. If one is refused or fails, the earlier ones are taken back.
     ///
     /// # Errors
-    /// If the masters stop answering, some announcements may stay. [`Client::planned_stops`] lists them.
+    /// If the masters stop answering, some announcements may stay. [`Admin::planned_stops`] lists them.
     pub async fn plan_joint_stop(
         self,
         servers: &BTreeSet<Principal>,
@@ -94,7 +92,7 @@ impl Admin<'_> {
     ) -> Result<Vec<StopVerdict>> {
         let mut before = vec![];
         for who in servers {
-            before.push(self.client.plan_stop(*who, StopAction::Check).await?);
+            before.push(self.plan_stop(*who, StopAction::Check).await?);
         }
         if before.iter().any(|verdict| !verdict.allows(accepts)) {
             before.retain(|verdict| !verdict.allows(accepts));
@@ -103,7 +101,7 @@ impl Admin<'_> {
 
         let mut announced = vec![];
         for who in servers {
-            match self.client.plan_stop(*who, StopAction::Begin { ms, accepts }).await {
+            match self.plan_stop(*who, StopAction::Begin { ms, accepts }).await {
                 Ok(verdict) if verdict.allows(accepts) => announced.push(verdict),
                 refused => {
                     self.restore_maintenance(&before[..announced.len()]).await?;
@@ -125,7 +123,7 @@ impl Admin<'_> {
         // The earlier verdicts did not count the later servers as stopped.
         if announced.iter().any(|verdict| verdict.cost == StopCost::Avoidable) {
             for verdict in announced.iter_mut().rev().skip(1) {
-                *verdict = self.client.plan_stop(verdict.who, StopAction::Check).await?;
+                *verdict = self.plan_stop(verdict.who, StopAction::Check).await?;
             }
         }
         Ok(announced)
@@ -138,7 +136,7 @@ impl Admin<'_> {
                 0 => StopAction::End,
                 ms => StopAction::Begin { ms, accepts: StopCost::Avoidable },
             };
-            self.client.plan_stop(verdict.who, wish).await?;
+            self.plan_stop(verdict.who, wish).await?;
         }
         Ok(())
     }

@@ -218,15 +218,15 @@ async fn an_abandoned_upload_that_has_a_name_keeps_its_data() {
 #[tokio::test]
 async fn a_write_without_an_answer_is_fenced_before_a_lock_is_returned() {
     let (client, fake) = start(&[None, None], &[false]).await;
-    let holder = client.begin_locks("a".into()).await.unwrap();
+    let holder = client.lock_claims().begin_locks("a".into()).await.unwrap();
     let ids = common::fence::WriterIds::of_holder(holder);
     let of = common::Lockable { file: attr().file, flock: false };
     let write = async || client.inner.io.write_chunk(&mut config(), None, Bytes::from_static(b"a")).await;
     write().await.unwrap_err();
-    client.unclaim(holder, of, Default::default(), false).await.unwrap();
-    client.unclaim(holder, of, Default::default(), true).await.unwrap();
+    client.lock_claims().unclaim(holder, of, Default::default(), false).await.unwrap();
+    client.lock_claims().unclaim(holder, of, Default::default(), true).await.unwrap();
     write().await.unwrap_err();
-    client.end_locks(holder).await.unwrap();
+    client.lock_claims().end_locks(holder).await.unwrap();
 
     let unclaim = |recalled| Mutation::Unclaim { holder, of, keep: Default::default(), recalled };
     let [first, second] = [ids, ids.next()].map(|ids| Mutation::Fence { last: ids.fence() });

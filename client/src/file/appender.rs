@@ -179,7 +179,7 @@ impl Appender {
         if let Some(last) = self.last.filter(|c| c.config.sealed.is_none()) {
             let (length, _) = self.client.inner.io.chunk_length(&mut last.config.clone(), 0).await?;
             self.client.mutate(Mutation::ReportLength { handle: last.config.handle, length }).await?;
-            self.client.send_reports().await?;
+            self.client.write_reports().send().await?;
         }
         self.receipt.check()
     }

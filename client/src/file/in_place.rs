@@ -55,7 +55,7 @@ impl Client {
         let report =
             WriteReport { file: attr.file, open: None, mtime_ns: Some(unix_nanos(SystemTime::now())) };
         let receipt = self.inner.reports.queue(report).await;
-        self.send_reports().await?;
+        self.write_reports().send().await?;
         receipt.check()
     }
 

@@ -288,13 +288,13 @@ impl OpenFile {
         state.bump_version();
     }
 
-    /// Like `Client::add_recent_length`, with what was written here since.
+    /// Like `OpenLengths::add_recent_length`, with what was written here since.
     #[doc(hidden)]
     pub async fn add_recent_length(&self, known: &mut CachedStat) {
         let state = self.state.lock().await;
         let own = state.layout.as_ref().and_then(|layout| layout.chunks().last());
         if let Some(own) = own.filter(|own| Some(own.config.handle) == known.attr.open) {
-            self.client.add_recent_length(known);
+            self.client.open_lengths().add_recent_length(known);
             known.reported_length.iter_mut().for_each(|recent| recent.length = recent.length.max(own.length));
         }
     }
@@ -304,14 +304,14 @@ impl OpenFile {
     #[doc(hidden)]
     pub async fn exact_stat(&self, mut known: CachedStat, mut asked: Instant) -> Result<ExactStat> {
         let mut state = self.state.lock().await;
-        if state.version.0 >= Some(asked) || self.client.reported_since(self.file, asked) {
+        if state.version.0 >= Some(asked) || self.client.write_reports().reported_since(self.file, asked) {
             // The reply may lack local changes made since the request, so repeat the lookup.
             asked = Instant::now();
-            known = self.client.lookup_with_length(&inode_path(self.file), self.file).await?;
+            known = self.client.open_lengths().lookup_with_length(&inode_path(self.file), self.file).await?;
         }
 
         let written = state.time_written().map(unix_nanos);
-        let written = written.or_else(|| self.client.unconfirmed_mtime(self.file, asked));
+        let written = written.or_else(|| self.client.write_reports().unconfirmed_mtime(self.file, asked));
         let mut seen = self.client.exact_stat(known).await?;
         if asked >= state.layout_as_of {
             state.adopt_layout(&seen);

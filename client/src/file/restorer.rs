@@ -34,7 +34,8 @@ impl Restorer {
 
     /// Asks the masters what they support.
     pub async fn new(client: &Client) -> Result<Restorer> {
-        let inherits = client.directory() == b"/" && client.status().await?.has(Feature::FaithfulRestores);
+        let inherits =
+            client.directory() == b"/" && client.admin().status().await?.has(Feature::FaithfulRestores);
         Ok(Restorer { client: client.clone(), inherits })
     }
 
@@ -122,7 +123,7 @@ impl Restorer {
     }
 
     async fn inherit(&self, directory: FileId, change: SnapshotChange) -> Result<()> {
-        match self.client.manage_snapshots(directory, change).await {
+        match self.client.admin().manage_snapshots(directory, change).await {
             // A client that keeps history is a limited one, also if its directory is the root.
             Err(error) if error.code() == Some(Code::NoRight) => Ok(()),
             done => done,

@@ -128,7 +128,8 @@ impl FileWriter {
             // Check for support first: the oldest masters end a client whose first mutation they
             // cannot decode.
             if let Some(length) = self.expected_length
-                && (known.load(Ordering::Relaxed) || self.client.status().await?.knows(Feature::Ledger))
+                && (known.load(Ordering::Relaxed)
+                    || self.client.admin().status().await?.knows(Feature::Ledger))
             {
                 let begin = Mutation::BeginPut { path: path.clone(), length, chunk, near: near.clone() };
                 let begun = inner.layouts.make_chunk(begin, false).await;

@@ -137,7 +137,7 @@ impl Certificate {
         drop(self.first_check.lock().await);
     }
 
-    /// See `Client::renew_now`.
+    /// See `Admin::renew_now`.
     pub async fn renew_now(&self, masters: &Masters) -> Result<(), String> {
         let mut loaded = LoadedCredential::default();
         // A rotation has two steps: trust the new authority, and then present a certificate signed by it.
@@ -424,7 +424,8 @@ mod tests {
         let who = Principal::Client(ClientNumber(1));
         let (file, _) = Authority::new().credential(ClusterId(0xaa), &["127.0.0.1:1".into()], who);
         let client = Client::new(with(Config::of_file(&file).unwrap())).unwrap();
-        let renew = async move { assert!(client.renew_now().await.unwrap_err().starts_with("read ")) };
+        let renew =
+            async move { assert!(client.admin().renew_now().await.unwrap_err().starts_with("read ")) };
         assert!(others_go_on(&pipe, renew).await, "while it renews its certificate");
     }
 

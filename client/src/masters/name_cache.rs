@@ -100,7 +100,7 @@ impl Drop for ChangeInFlight {
 }
 
 impl Masters {
-    /// See `Client::cache_names`.
+    /// See `CachedNames::cache_names`.
     pub fn cache_names(self: &Arc<Self>, invalidate_in_kernel: InvalidateInKernel) {
         let names = Mutex::new(CachedNames::new(ClientId(rand::random())));
         let cache = Arc::new(NameCache { names, invalidate_in_kernel, lease_wanted: Notify::new() });

@@ -100,8 +100,17 @@ async fn a_change_is_not_repeated_when_the_masters_may_not_recognise_it() {
 async fn programs_can_spawn_requests_for_lists() {
     let client = Client::new(Config::new(vec!["127.0.0.1:1".into()])).unwrap();
     let lists = async move {
-        let _ = (client.trash().await, client.snapshots().await, client.quotas().await, client.locks().await);
-        let _ = (client.store_details().await, client.members().await, client.s3_keys().await);
+        let _ = (
+            client.trash().await,
+            client.admin().snapshots().await,
+            client.admin().quotas().await,
+            client.admin().locks().await,
+        );
+        let _ = (
+            client.admin().store_details().await,
+            client.admin().members().await,
+            client.admin().s3_keys().await,
+        );
         let _ = client.bucket(b"/").buckets_with_uploads().await;
     };
     tokio::spawn(lists).abort();

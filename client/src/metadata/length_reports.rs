@@ -4,7 +4,7 @@
 
 use crate::masters::Masters;
 use crate::support::boot_time::boot_time;
-use crate::{Attr, Error, FileKind, Result};
+use crate::{Attr, Client, Error, FileKind, Result};
 use common::wire::client_master::{
     DESCRIBED, MasterReply, Mutation, OVERWRITING_MS, REPORT_FILES_MAX, WriteReport,
 };
@@ -68,7 +68,8 @@ fn merge(earlier: &WriteReport, later: &WriteReport) -> WriteReport {
     WriteReport { file: later.file, open, mtime_ns }
 }
 
-pub(crate) struct WriteReports {
+#[doc(hidden)]
+pub struct WriteReports {
     masters: Arc<Masters>,
     state: Mutex<ReportQueue>,
     send_lock: tokio::sync::Mutex<()>,
@@ -148,8 +149,15 @@ impl ReportQueue {
     }
 }
 
+impl Client {
+    #[doc(hidden)]
+    pub fn write_reports(&self) -> &Arc<WriteReports> {
+        &self.inner.reports
+    }
+}
+
 impl WriteReports {
-    pub fn new(masters: Arc<Masters>) -> WriteReports {
+    pub(crate) fn new(masters: Arc<Masters>) -> WriteReports {
         WriteReports { masters, state: Mutex::default(), send_lock: Default::default() }
     }
 
@@ -157,11 +165,11 @@ impl WriteReports {
         self.state.lock().expect("never poisoned")
     }
 
-    pub async fn queue(self: &Arc<Self>, report: WriteReport) -> ReportReceipt {
+    pub(crate) async fn queue(self: &Arc<Self>, report: WriteReport) -> ReportReceipt {
         self.queue_within(BATCH_DELAY, report).await
     }
 
-    pub fn queue_within(
+    pub(crate) fn queue_within(
         self: &Arc<Self>,
         wait: Duration,
         report: WriteReport,
@@ -224,7 +232,7 @@ impl WriteReports {
 
     /// Flushes the queued reports, but returns once the masters have been unresponsive for `CLOSE_TIMEOUT`.
     /// Successive callers share that timeout. A background task keeps sending the reports.
-    pub async fn send_with_timeout(self: &Arc<Self>) {
+    pub(crate) async fn send_with_timeout(self: &Arc<Self>) {
         let silent = self.state().unanswered_since.map_or(Duration::ZERO, |since| since.elapsed());
         let patience = CLOSE_TIMEOUT.saturating_sub(silent);
         if !patience.is_zero() {
@@ -232,7 +240,10 @@ impl WriteReports {
         }
     }
 
-    /// See `Client::send_reports`.
+    /// Sends all waiting reports to the masters.
+    ///
+    /// # Errors
+    /// The masters cannot be reached. The reports stay in the queue.
     pub async fn send(self: &Arc<Self>) -> Result<()> {
         // Spawn a task: a cancellation between taking reports and putting them back would lose them.
         let reports = self.clone();
@@ -271,9 +282,18 @@ impl WriteReports {
         })
     }
 
+    /// Sets the mtime of files to now, on behalf of a dead client that never reported its writes to them.
+    pub async fn report_written(self: &Arc<Self>, files: &[FileId]) -> Result<()> {
+        let mtime_ns = Some(unix_nanos(SystemTime::now()));
+        for &file in files {
+            self.queue(WriteReport { file, open: None, mtime_ns }).await;
+        }
+        self.send().await
+    }
+
     /// Clears the content tag and object metadata at the masters, before the file's data changes. Leaving
     /// that to the report would keep a wrong tag for a while, or for ever if this client died.
-    pub async fn begin_write(&self, file: FileId) -> Result<()> {
+    pub(crate) async fn begin_write(&self, file: FileId) -> Result<()> {
         self.masters
             .mutate(Mutation::BeginWrite { file, mtime_ns: unix_nanos(SystemTime::now()) })
             .await
@@ -286,7 +306,7 @@ impl WriteReports {
     /// # Errors
     /// The masters refuse, or do not answer. The file must not be overwritten then, since its times might
     /// never change.
-    pub async fn announce_overwrites(&self, file: FileId, mtime_ns: i64) -> Result<()> {
+    pub(crate) async fn announce_overwrites(&self, file: FileId, mtime_ns: i64) -> Result<()> {
         if self.is_overwriting(file) || self.state().lacks_announcements {
             return Ok(());
         }
@@ -308,7 +328,7 @@ impl WriteReports {
     }
 
     /// Whether a file may be overwritten without a report.
-    pub fn is_overwriting(&self, file: FileId) -> bool {
+    pub(crate) fn is_overwriting(&self, file: FileId) -> bool {
         self.state().overwriting_until.get(&file).is_some_and(|until| *until > boot_time())
     }
 

@@ -67,10 +67,10 @@ impl Client {
                 if let Some(now) = layout.chunks().last() {
                     if now.config.epoch != last.config.epoch {
                         // Evict the stale configuration, whose primary may be dead.
-                        self.evict_cached_inode(attr.file);
+                        self.cached_names().evict_cached_inode(attr.file);
                     }
                     if let Some(length) = now.config.sealed.filter(|_| last.config.sealed.is_none()) {
-                        self.on_sealed(attr.file, now.config.handle, length);
+                        self.seals().on_sealed(attr.file, now.config.handle, length);
                     }
                     let length = ReportedLength { length: now.length, serial: layout.serial() };
                     self.inner.last_chunks.set_length(attr.file, now, length, asked);
@@ -130,7 +130,7 @@ impl Client {
             && let Ok(Route { from, names }) = Route::of(path)
             && names.is_empty()
         {
-            return self.list_page_cached(cache, from, after, limit).await;
+            return self.cached_names().list_page_cached(cache, from, after, limit).await;
         }
         let request = MasterRequest::ListPlus { path: path.into(), after: after.into(), limit };
         let MasterReply::EntriesPlus { entries, more } = self.ask(request).await? else {
@@ -177,7 +177,7 @@ impl Client {
     async fn with_exact_length(&self, mut entry: DirEntry, is_silent: &AtomicBool) -> DirEntry {
         let known = &mut entry.known;
         if known.lacks_length() && !is_silent.load(Ordering::Relaxed) {
-            self.ask_length(known).await;
+            self.open_lengths().ask_length(known).await;
             is_silent.fetch_or(known.lacks_length(), Ordering::Relaxed);
         }
         if let (Some(reported), Some(chunk)) = (known.reported_length, &known.chunk) {

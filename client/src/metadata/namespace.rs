@@ -6,7 +6,6 @@ use crate::{Changes, Client, Result};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{Attr, ExpectedKind, MasterRequest, Mutation, SetTime, TrashEntry};
 use common::{Feature, FileId};
-use std::time::Instant;
 
 impl Client {
     /// Creates a directory. With `parents`, behaves like `mkdir -p`.
@@ -33,7 +32,7 @@ impl Client {
         let mtime = mtime_ns.map_or(SetTime::Keep, SetTime::At);
         if mtime_ns.is_some() {
             // Flush pending reports first, or the mtime of an earlier write would overwrite the new mtime.
-            self.send_reports().await?;
+            self.write_reports().send().await?;
         }
         self.change(path.into(), Changes { mode, mtime, ..Default::default() }).await.map(drop)
     }
@@ -46,7 +45,7 @@ impl Client {
 
     /// Renames atomically. A replaced file goes into the trash, if all masters support that.
     pub async fn replace(&self, from: &[u8], to: &[u8]) -> Result<()> {
-        if !self.status().await?.has(Feature::Replace) {
+        if !self.admin().status().await?.has(Feature::Replace) {
             return self.rename(from, to, true).await;
         }
         let change = Mutation::Replace { from: from.into(), to: to.into() };
@@ -76,39 +75,5 @@ impl Client {
     /// and for as long as a program has it open.
     pub async fn empty_trash(&self) -> Result<()> {
         self.mutate(Mutation::EmptyTrash { before_ns: u64::MAX }).await.map(drop)
-    }
-
-    /// Sends all waiting reports to the masters.
-    ///
-    /// # Errors
-    /// The masters cannot be reached. The reports stay in the queue.
-    #[doc(hidden)]
-    pub async fn send_reports(&self) -> Result<()> {
-        self.inner.reports.send().await
-    }
-
-    /// The mtime in a file's queued or recently sent report, in nanoseconds since 1970.
-    #[doc(hidden)]
-    pub fn reported_mtime(&self, file: FileId) -> Option<i64> {
-        self.inner.reports.reported_mtime(file)
-    }
-
-    /// The time of a file's last write, in nanoseconds since 1970, if a lookup sent at `asked` may miss it.
-    #[doc(hidden)]
-    pub fn unconfirmed_mtime(&self, file: FileId, asked: Instant) -> Option<i64> {
-        self.inner.reports.unconfirmed_mtime(file, asked)
-    }
-
-    /// Whether a report of a file was created since then. If so, an earlier answer of the masters is out of
-    /// date, even if the file has been closed here in the meantime.
-    #[doc(hidden)]
-    pub fn reported_since(&self, file: FileId, since: Instant) -> bool {
-        self.inner.reports.reported_since(file, since)
-    }
-
-    /// Prepares for a change of the file's time: reports of earlier writes must not change it afterwards.
-    #[doc(hidden)]
-    pub async fn forget_mtime(&self, file: FileId) {
-        self.inner.reports.forget_mtime(file).await
     }
 }

@@ -67,41 +67,56 @@ impl LastChunks {
     }
 }
 
-#[doc(hidden)]
+/// The lengths of files whose last chunk is open.
+#[derive(Clone, Copy)]
+pub struct OpenLengths<'a> {
+    client: &'a Client,
+}
+
 impl Client {
+    #[doc(hidden)]
+    pub fn open_lengths(&self) -> OpenLengths<'_> {
+        OpenLengths { client: self }
+    }
+}
+
+impl OpenLengths<'_> {
     /// Requests the length of an open last chunk from its primary, once. `exact_stat` does the retries.
-    pub async fn ask_length(&self, known: &mut CachedStat) {
+    pub async fn ask_length(self, known: &mut CachedStat) {
         if let Some(chunk) = known.chunk.as_ref().filter(|_| known.lacks_length()) {
             let chunk = chunk.clone();
             let asked = Instant::now();
-            if let Ok((seen, sealed)) = self.inner.io.stat_primary(&chunk.config).await {
+            if let Ok((seen, sealed)) = self.client.inner.io.stat_primary(&chunk.config).await {
                 self.set_length(known, &chunk, seen, asked);
-                sealed.inspect(|length| self.on_sealed(known.attr.file, chunk.config.handle, *length));
+                sealed.inspect(|length| {
+                    self.client.seals().on_sealed(known.attr.file, chunk.config.handle, *length)
+                });
             }
         }
     }
 
     fn set_length(&self, known: &mut CachedStat, chunk: &ChunkInfo, view: ReplicaView, asked: Instant) {
         let length = ReportedLength { length: view.length, serial: view.committed };
-        self.inner.last_chunks.set_length(known.attr.file, chunk, length, asked);
+        self.client.inner.last_chunks.set_length(known.attr.file, chunk, length, asked);
         known.reported_length = Some(length);
     }
 
     /// Like `ask_length`, and also prefetches the first `len` bytes of a file that a program is opening. The
     /// bytes are at least as new as the length.
-    pub async fn ask_length_and_bytes(&self, known: &mut CachedStat, len: u32) -> Option<EarlyRead> {
+    pub async fn ask_length_and_bytes(self, known: &mut CachedStat, len: u32) -> Option<EarlyRead> {
         let chunk = known.chunk.clone().filter(|_| known.attr.count == 1 && known.lacks_length())?;
         let asked = Instant::now();
-        let (seen, early) = self.inner.io.stat_and_read(&chunk.config, len).await?;
+        let (seen, early) = self.client.inner.io.stat_and_read(&chunk.config, len).await?;
         self.set_length(known, &chunk, seen, asked);
         Some(early)
     }
 
     /// Fills in a length cached less than a second ago, unless this client has reported a write since.
-    pub fn add_recent_length(&self, known: &mut CachedStat) {
+    pub fn add_recent_length(self, known: &mut CachedStat) {
         if let Some(chunk) = known.chunk.as_ref().filter(|_| known.lacks_length()) {
-            let recent = self.inner.last_chunks.recent_length(known.attr.file, chunk);
-            let recent = recent.filter(|(_, asked)| !self.reported_since(known.attr.file, *asked));
+            let recent = self.client.inner.last_chunks.recent_length(known.attr.file, chunk);
+            let recent = recent
+                .filter(|(_, asked)| !self.client.write_reports().reported_since(known.attr.file, *asked));
             known.reported_length = recent.map(|(length, _)| length);
         }
     }
@@ -110,15 +125,15 @@ impl Client {
     /// chunk for the length at the same time. The answer is used if the masters say that this is still the
     /// last chunk, with the same primary. Both requests were sent after this call began, so the result
     /// includes everything that was acknowledged before.
-    pub async fn lookup_with_length(&self, path: &[u8], file: FileId) -> Result<CachedStat> {
-        let Some(then) = self.inner.last_chunks.config(file) else {
-            return self.lookup_with_chunk(path).await;
+    pub async fn lookup_with_length(self, path: &[u8], file: FileId) -> Result<CachedStat> {
+        let Some(then) = self.client.inner.last_chunks.config(file) else {
+            return self.client.lookup_with_chunk(path).await;
         };
 
         let mut reported = None;
         let began = Instant::now();
-        let mut asked = std::pin::pin!(self.inner.io.stat_replica(&then, then.primary));
-        let mut look = std::pin::pin!(self.lookup_with_chunk(path));
+        let mut asked = std::pin::pin!(self.client.inner.io.stat_replica(&then, then.primary));
+        let mut look = std::pin::pin!(self.client.lookup_with_chunk(path));
         let mut known = loop {
             tokio::select! {
                 biased;

@@ -36,15 +36,27 @@ impl SealQueue {
     }
 }
 
-#[doc(hidden)]
+/// The seals that a client sends in the background.
+#[derive(Clone, Copy)]
+pub struct Seals<'a> {
+    client: &'a Client,
+}
+
 impl Client {
-    pub(crate) fn seal_later(&self, file: FileId, config: &ChunkConfig) {
+    #[doc(hidden)]
+    pub fn seals(&self) -> Seals<'_> {
+        Seals { client: self }
+    }
+}
+
+impl Seals<'_> {
+    pub(crate) fn seal_later(self, file: FileId, config: &ChunkConfig) {
         self.queue_seal(file, config, QUEUED_SEALS_MAX);
     }
 
     /// Schedules the seal of a file that has not changed for a long time. Only for files with a single chunk:
     /// otherwise a log file would get a new chunk after each pause.
-    pub fn seal_if_idle(&self, known: &CachedStat) {
+    pub fn seal_if_idle(self, known: &CachedStat) {
         let attr = &known.attr;
         let Some(chunk) = known.chunk.as_ref().filter(|_| attr.open.is_some() && attr.count == 1) else {
             return;
@@ -59,13 +71,14 @@ impl Client {
         // Seal only in the first epoch. Later, a primary cannot know whether a client of an earlier release
         // still considers the chunk open, and so would not report its overwrites.
         let may = config.sealed.is_none() && config.handle != ChunkHandle::HOLE && config.epoch.number() == 1;
-        let mut waiting = self.inner.seals.waiting();
+        let mut waiting = self.client.inner.seals.waiting();
         if !may || waiting.len() >= waiting_max {
             return;
         }
         waiting.insert(file, config.clone());
-        if !self.inner.seals.has_send_task.swap(true, Ordering::AcqRel) {
-            common_net::task::spawn(self.clone().send_seals_in_rounds());
+        if !self.client.inner.seals.has_send_task.swap(true, Ordering::AcqRel) {
+            let client = self.client.clone();
+            common_net::task::spawn(async move { client.seals().send_seals_in_rounds().await });
         }
     }
 
@@ -73,27 +86,27 @@ impl Client {
         loop {
             tokio::time::sleep(BATCH_DELAY).await;
             self.send_seals().await;
-            let waiting = self.inner.seals.waiting();
+            let waiting = self.client.inner.seals.waiting();
             if waiting.is_empty() {
-                return self.inner.seals.has_send_task.store(false, Ordering::Release);
+                return self.client.inner.seals.has_send_task.store(false, Ordering::Release);
             }
         }
     }
 
     /// Cancels the queued seal of a file, because a program has opened it for writing.
-    pub fn cancel_seal(&self, file: FileId) {
-        self.inner.seals.waiting().remove(&file);
+    pub fn cancel_seal(self, file: FileId) {
+        self.client.inner.seals.waiting().remove(&file);
     }
 
     /// Sends the seals that wait, and returns when they have been answered.
-    pub async fn send_seals(&self) {
-        let seals = &self.inner.seals;
+    pub async fn send_seals(self) {
+        let seals = &self.client.inner.seals;
         let _alone = seals.send_lock.lock().await;
         let count = seals.waiting().len();
         // Dequeue each seal only when it is sent, so that it can be cancelled until then.
         let next = stream::iter(std::iter::from_fn(|| seals.waiting().pop_first()).take(count));
         let seal = async |(file, config): (FileId, ChunkConfig)| {
-            if let Some(length) = self.inner.io.try_seal(&config).await {
+            if let Some(length) = self.client.inner.io.try_seal(&config).await {
                 self.on_sealed(file, config.handle, length);
             }
         };
@@ -101,8 +114,8 @@ impl Client {
     }
 
     /// Updates the name cache after a primary has reported a chunk as sealed.
-    pub(crate) fn on_sealed(&self, file: FileId, handle: ChunkHandle, length: u64) {
-        if let Some(cache) = self.inner.masters.name_cache() {
+    pub(crate) fn on_sealed(self, file: FileId, handle: ChunkHandle, length: u64) {
+        if let Some(cache) = self.client.inner.masters.name_cache() {
             cache.names().on_sealed(file, handle, length);
         }
     }

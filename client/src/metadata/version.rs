@@ -24,14 +24,14 @@ impl Client {
         let until = Instant::now() + self.time_limit();
         let mut last = String::new();
         loop {
-            let status = self.status().await?;
+            let status = self.admin().status().await?;
             if status.rules.0 >= rules {
                 return Ok(status.masters.into_iter().map(|(_, addr, _)| addr).collect());
             }
 
             let mut wanting = "the masters to agree on their common version".to_owned();
             for (id, addr, votes) in &status.masters {
-                match self.status_of(addr).await {
+                match self.admin().status_of(addr).await {
                     Some(own) if own.rules.1 < rules => {
                         let why = format!(
                             "master {id} at {addr} is of an earlier version: restart it with the new build, without `rules` in \

@@ -49,8 +49,10 @@ impl Cluster {
             Some(known) => known.client.clone(),
             None => Client::new(Config::of_file(&file).map_err(anyhow::Error::msg)?)?,
         };
-        let authorities = client.trusted_authorities().await?.iter().map(PublicKey::to_string).collect();
-        let masters = client.status().await?.masters.into_iter().map(|(_, address, _)| address).collect();
+        let authorities =
+            client.admin().trusted_authorities().await?.iter().map(PublicKey::to_string).collect();
+        let masters =
+            client.admin().status().await?.masters.into_iter().map(|(_, address, _)| address).collect();
         let is_same =
             known.is_some_and(|known| (&known.authorities, &known.masters) == (&authorities, &masters));
         Ok((!is_same).then_some(Cluster { client, credential_text: text, authorities, masters }))

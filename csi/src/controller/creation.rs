@@ -142,7 +142,7 @@ async fn populate_volume(
     let client = context.cluster.client();
     let path = handle.inode_path();
     if request.policy != Policy::default() {
-        client.set_policy(&path, request.policy.clone()).await.context("set the policy")?;
+        client.admin().set_policy(&path, request.policy.clone()).await.context("set the policy")?;
     }
     client
         .change(path.clone(), Changes { mode: Some(request.mode), ..Changes::default() })
@@ -153,6 +153,7 @@ async fn populate_volume(
         let is_clone = matches!(request.source, Some(DataSource::Volume(_)));
         if is_clone {
             client
+                .admin()
                 .take_snapshot(&volume, source.name.as_bytes())
                 .await
                 .context("take a snapshot of the source")?;
@@ -162,13 +163,14 @@ async fn populate_volume(
         context.kubernetes.log_step(&request.name, "copied the source");
         if is_clone {
             client
+                .admin()
                 .delete_snapshot(&volume, source.name.as_bytes())
                 .await
                 .context("delete the snapshot of the source")?;
         }
     }
     // Set the quota last: a source with open files can slightly exceed its quota, and the copy would fail.
-    client.set_quota(&path, request.quota).await.context("set the quota")?;
+    client.admin().set_quota(&path, request.quota).await.context("set the quota")?;
     context.kubernetes.log_step(&request.name, "set the quota");
     Ok(())
 }
@@ -182,7 +184,7 @@ async fn copy_snapshot(
 ) -> anyhow::Result<()> {
     let client = context.cluster.client();
     let credential = context.cluster.credential_file()?;
-    let all = client.usage(source.path().as_bytes()).await.context("look at the source")?.entries;
+    let all = client.admin().usage(source.path().as_bytes()).await.context("look at the source")?.entries;
     let mut command = tokio::process::Command::new(crate::cairn_program()?);
     command.arg("--cluster").arg(credential.path()).args(["cp", "-a", "--"]);
     command.args([format!("{}/.", source.path()), format!("@{}", to.directory)]);
@@ -191,7 +193,7 @@ async fn copy_snapshot(
         if let Ok(output) = tokio::time::timeout(REPORT_PROGRESS_EVERY, &mut copied).await {
             break output.context("run `cairn cp`")?;
         }
-        if let Ok(usage) = client.usage(&to.inode_path()).await {
+        if let Ok(usage) = client.admin().usage(&to.inode_path()).await {
             let progress = format!("copied {} of {all} files and directories", usage.entries);
             context
                 .kubernetes
@@ -235,15 +237,18 @@ pub async fn move_into_place(context: &Context, attempt: &str, volume: &Volume) 
 pub async fn remove_attempt(context: &Context, attempt: &str) -> anyhow::Result<()> {
     let client = context.cluster.client();
     let name = snapshot_name(attempt);
-    for snapshot in client.snapshots().await?.iter().filter(|snapshot| snapshot.name == name.as_bytes()) {
+    for snapshot in
+        client.admin().snapshots().await?.iter().filter(|snapshot| snapshot.name == name.as_bytes())
+    {
         client
+            .admin()
             .delete_snapshot(&snapshot.path, &snapshot.name)
             .await
             .context("delete the snapshot of the source")?;
     }
     // Bypass the trash: the directory holds only copies, and a clone that keeps failing would fill the trash.
     let no_trash = Policy { trash: Some(false), ..Policy::default() };
-    client.set_policy(context.layout.attempts_dir().as_bytes(), no_trash).await?;
+    client.admin().set_policy(context.layout.attempts_dir().as_bytes(), no_trash).await?;
     none_if_missing(
         client.unlink(format!("{}/{attempt}", context.layout.attempts_dir()).as_bytes(), true).await,
     )?;

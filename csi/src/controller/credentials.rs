@@ -54,7 +54,8 @@ pub async fn issue_credential(context: &Context, volume: &Volume) -> anyhow::Res
         rights: Rights { root: volume.handle.directory, write: true, admin: false },
         ms: None,
     };
-    let (_, mut file) = cluster.client().admit_with_key(&name, role, &key).await.context("add a client")?;
+    let (_, mut file) =
+        cluster.client().admin().admit_with_key(&name, role, &key).await.context("add a client")?;
     kubernetes.log_step(&volume.name, "added a client");
     file.path = Some(volume.path.clone());
     // The administrator's file may have names or routers by which pods reach the masters.
@@ -93,11 +94,11 @@ async fn store_credential(context: &Context, mut secret: Secret, file: &ClientFi
 pub async fn remove_clients(context: &Context, volume: &Volume) -> anyhow::Result<()> {
     let client = context.cluster.client();
     let prefix = format!("{}.", volume.name);
-    for member in client.members().await.context("list the clients")? {
+    for member in client.admin().members().await.context("list the clients")? {
         if member.name.starts_with(&prefix)
             && member.rights.is_some_and(|rights| rights.root == volume.handle.directory)
         {
-            none_if_missing(client.remove_member(member.who).await).context("remove the client")?;
+            none_if_missing(client.admin().remove_member(member.who).await).context("remove the client")?;
             context.kubernetes.log_step(&volume.name, "removed a client");
         }
     }
@@ -124,7 +125,7 @@ pub async fn renew_all(context: &Context, own: &str, secrets: &[Secret]) -> anyh
     let mut outcome = Ok(());
     if !others.is_empty() {
         let members: BTreeSet<PublicKey> =
-            cluster.client().members().await?.iter().map(|member| member.key).collect();
+            cluster.client().admin().members().await?.iter().map(|member| member.key).collect();
         let is_member = |file: &ClientFile| {
             Credential::of(file)
                 .ok()
@@ -151,7 +152,7 @@ async fn renew(context: &Context, secret: Secret, mut file: ClientFile) -> anyho
         let copy = temporary_file(&toml::to_string(&file)?)?;
         let config = Config::of_file(&file).map_err(anyhow::Error::msg)?;
         let client = Client::new(Config { credential_file: Some(copy.path().into()), ..config })?;
-        let renewed = client.renew_now().await.and_then(|()| client::read_client_file(copy.path()));
+        let renewed = client.admin().renew_now().await.and_then(|()| client::read_client_file(copy.path()));
         client.close().await;
         let renewed = renewed
             .map_err(anyhow::Error::msg)

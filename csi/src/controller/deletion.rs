@@ -113,7 +113,7 @@ pub async fn purge_deleted(context: &Context) -> anyhow::Result<()> {
     let client = context.cluster.client();
     let deleted = context.layout.deleted_dir();
     let entries = context.cluster.list_directory(&deleted).await?;
-    let snapshots = if entries.is_empty() { vec![] } else { client.snapshots().await? };
+    let snapshots = if entries.is_empty() { vec![] } else { client.admin().snapshots().await? };
     for (name, _) in entries.iter().filter(|(name, _)| volume::is_valid_name(name)) {
         let path = format!("{deleted}/{name}").into_bytes();
         if !snapshots.iter().any(|snapshot| snapshot.path.starts_with(&path)) {

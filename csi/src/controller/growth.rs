@@ -36,8 +36,8 @@ pub async fn expand_volume(
     if !was_applied(patched).context("change the status of the claim")? {
         return Ok(());
     }
-    let quota = client.usage(&path).await.context("look at the directory")?.quota;
-    client.set_quota(&path, Quota { bytes, ..quota }).await.context("set the quota")?;
+    let quota = client.admin().usage(&path).await.context("look at the directory")?.quota;
+    client.admin().set_quota(&path, Quota { bytes, ..quota }).await.context("set the quota")?;
     kubernetes.log_step(&volume.name, "raised the quota");
     // UIDs are immutable, so these patches fail on a recreated object of the same name.
     let patch =

@@ -67,7 +67,7 @@ impl TokenSupply {
             self.created_at = None;
         }
         if is_wanted && self.created_at.is_none() {
-            let token = cluster.client().make_join_token(self.is_for_masters).await?;
+            let token = cluster.client().admin().make_join_token(self.is_for_masters).await?;
             // Record the token first: a request that seems to fail can still create the Secret.
             self.created_at = Some(Instant::now());
             kubernetes

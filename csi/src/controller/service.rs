@@ -111,7 +111,7 @@ impl ControllerService {
                 .next()
                 .is_some_and(|last| volume::is_valid_name(&String::from_utf8_lossy(last)))
         };
-        let all = client.snapshots().await.map_err(to_status)?;
+        let all = client.admin().snapshots().await.map_err(to_status)?;
         let is_full = all.len() + SNAPSHOTS_KEPT_FOR_CLONES >= SNAPSHOTS_MAX;
         for other in all {
             if other.name == name.as_bytes()
@@ -122,25 +122,27 @@ impl ControllerService {
                 return Err(Status::already_exists(format!("snapshot {name} is of another volume")));
             }
         }
-        let taken =
-            match taken {
-                Some(taken) => taken,
-                None if is_full => {
-                    return Err(Status::resource_exhausted(
-                        "the cluster has nearly its maximum of snapshots: delete some",
-                    ));
-                }
-                None => client.take_snapshot(&handle.volume.inode_path(), name.as_bytes()).await.map_err(
+        let taken = match taken {
+            Some(taken) => taken,
+            None if is_full => {
+                return Err(Status::resource_exhausted(
+                    "the cluster has nearly its maximum of snapshots: delete some",
+                ));
+            }
+            None => {
+                client.admin().take_snapshot(&handle.volume.inode_path(), name.as_bytes()).await.map_err(
                     |error| match error.code() {
                         Some(Code::Exists) => {
                             Status::aborted(format!("another call has just taken snapshot {name}"))
                         }
                         _ => to_status(error),
                     },
-                )?,
-            };
+                )?
+            }
+        };
         // Fail with `Unavailable`: after any other status code, the sidecar would forget the snapshot.
         let usage = client
+            .admin()
             .usage(handle.path().as_bytes())
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
@@ -163,6 +165,7 @@ impl ControllerService {
             none_if_missing(
                 self.cluster_of(volume)?
                     .client()
+                    .admin()
                     .delete_snapshot(&volume.inode_path(), name.as_bytes())
                     .await,
             )

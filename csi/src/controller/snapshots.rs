@@ -34,7 +34,7 @@ pub async fn find_source(
     let handle =
         handle.with_context(|| format!("VolumeSnapshot {name} is not bound to a snapshot of this driver"))?;
     context.cluster.check_same_cluster(handle.volume)?;
-    let usage = context.cluster.client().usage(handle.path().as_bytes()).await;
+    let usage = context.cluster.client().admin().usage(handle.path().as_bytes()).await;
     let bytes = restore_size(usage.with_context(|| format!("look at VolumeSnapshot {name}"))?);
     ensure!(
         request.quota.bytes >= Some(bytes),

@@ -55,7 +55,7 @@ async fn inode_usage(record: &MountRecord, settings: &MountSettings) -> anyhow::
     let root = settings.root.as_deref().or(file.path.as_deref()).unwrap_or("/");
     let config = Config::of_file(&file).map_err(anyhow::Error::msg)?;
     let client = Client::new(Config { deadline: REPLY_TIMEOUT, ..config })?;
-    let found = client.usage(root.as_bytes()).await;
+    let found = client.admin().usage(root.as_bytes()).await;
     client.close().await;
     let found = found?;
     let total = found.quota.entries.unwrap_or(ENTRIES_UNLIMITED);

@@ -75,7 +75,7 @@ impl Receiver {
         plan: impl FnOnce(&mut UnfinishedTransfer),
         work: impl AsyncFnOnce(&Receiver) -> Result<T>,
     ) -> Result<T> {
-        let (client, fence) = directory.client().revocable()?;
+        let (client, fence) = directory.client().admin().revocable()?;
         let position = StreamPosition::default();
         plan(state.transfer.insert(UnfinishedTransfer {
             receiver: fence,

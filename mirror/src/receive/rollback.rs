@@ -80,7 +80,7 @@ impl Rollback {
         let check = |Difference { change, file, .. }| async move {
             require!(
                 change.step != (Step::Remove { is_directory: true })
-                    || directory.client().snapshots_of(file).await?.snapshots.is_empty(),
+                    || directory.client().admin().snapshots_of(file).await?.snapshots.is_empty(),
                 "it would remove {}, which has snapshots (`cairn snapshot list`) that nothing else keeps; if the command is \
                  right, save each to a new file with `cairn send` before `cairn snapshot delete`, which is final",
                 shown(&change.path)

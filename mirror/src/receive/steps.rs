@@ -189,7 +189,7 @@ impl Target {
                     )?;
                 }
                 self.set_contents(relative, &path, &inode, extents).await?;
-                client.restore_attributes(&path, inode.attributes).await?;
+                client.admin().restore_attributes(&path, inode.attributes).await?;
                 if inode.is_new && inode.kind == FileKind::Directory {
                     self.inherit(relative, &path, true).await?;
                 }
@@ -205,6 +205,7 @@ impl Target {
             let original = self.locate_original(relative).await?;
             let (old, new) = tokio::try_join!(self.client.lookup(&original), self.client.lookup(path))?;
             self.client
+                .admin()
                 .manage_snapshots(new.file, SnapshotChange::Inherit { from: old.file, is_filled })
                 .await?;
         }
@@ -321,10 +322,10 @@ impl Target {
         }
         // A later report would change the time, and drop the tag.
         file.report().await?;
-        self.client.send_reports().await?;
+        self.client.write_reports().send().await?;
         // A file that has grown may do so in each round, and would get a chunk for each.
         if inode.is_new {
-            self.client.seal_file(path).await?;
+            self.client.admin().seal_file(path).await?;
         }
         Ok(())
     }

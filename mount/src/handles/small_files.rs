@@ -49,11 +49,17 @@ impl SmallFiles {
             |read: &PrefetchedFile| read.version == data_version(attr) || Mutant::ReadAheadUnchecked.on();
         let found = self.take(attr.file).filter(is_current);
         let read = |file| {
-            let known = client.known_stat(file).filter(|known| is_small_and_sealed(&known.attr));
+            let known =
+                client.cached_names().known_stat(file).filter(|known| is_small_and_sealed(&known.attr));
             known.is_some_and(|known| is_wanted(file) && self.prefetch(client, known))
         };
         let mut predictor = self.predictor.lock();
-        predictor.on_open((directory, attr.file), found.is_some(), || client.known_inodes(directory), read);
+        predictor.on_open(
+            (directory, attr.file),
+            found.is_some(),
+            || client.cached_names().known_inodes(directory),
+            read,
+        );
         found.map(|read| FirstRead::Prefetched(read.data))
     }
 

@@ -31,7 +31,7 @@ impl Locks {
             .any(|kind| !inherited.peek::<0>(kind).is_empty())
         {
             for ids in &earlier {
-                self.client.fence_writes(*ids).await?;
+                self.client.succession().fence_writes(*ids).await?;
             }
         }
 
@@ -43,7 +43,7 @@ impl Locks {
         });
         let locks = Arc::downgrade(self);
         let journal = journal.clone();
-        self.client.write_under(ids, move |ids| {
+        self.client.succession().write_under(ids, move |ids| {
             locks.upgrade().inspect(|locks| locks.table.on_new_writer(ids));
             let id = ids.id(0).0;
             journal.add(RecordKind::WriterId, &[id as u64, (id >> 64) as u64], &[])

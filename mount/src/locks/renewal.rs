@@ -43,7 +43,8 @@ impl Locks {
     async fn renew(self: &Arc<Self>, holder: ClientId, left: Span) -> client::Result<()> {
         let requested_at = boot_time();
         let until = Instant::now() + Duration::from_nanos(left.0);
-        let Ok(recalls) = timeout_at(until.into(), self.client.recalls(holder, until)).await else {
+        let Ok(recalls) = timeout_at(until.into(), self.client.lock_claims().recalls(holder, until)).await
+        else {
             return Ok(());
         };
         let recalls = recalls?;
@@ -61,7 +62,7 @@ impl Locks {
     async fn reclaim(&self, holder: ClientId) -> client::Result<ClientId> {
         // The client changes its writer ids, which must not be those of a later lease.
         let _one = self.lease_request_lock.lock().await;
-        let Some((next, kept)) = self.client.reclaim_locks(holder).await? else {
+        let Some((next, kept)) = self.client.lock_claims().reclaim_locks(holder).await? else {
             self.table.lose_lease(holder);
             return Ok(holder);
         };

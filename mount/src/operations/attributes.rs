@@ -120,7 +120,7 @@ impl AttrWriter<'_> {
             _ if changes.mtime == SetTime::Keep => change.await?,
             Some(file) => file.set_time_by(change).await?,
             None => {
-                self.client.forget_mtime(id).await;
+                self.client.write_reports().forget_mtime(id).await;
                 change.await?
             }
         };
@@ -134,7 +134,7 @@ impl AttrWriter<'_> {
         let truncated = match self.handles.get(id) {
             Some(file) => file.truncate(length, true).await,
             None => {
-                self.client.forget_mtime(id).await;
+                self.client.write_reports().forget_mtime(id).await;
                 self.client.truncate(&inode_path(id), length).await
             }
         };

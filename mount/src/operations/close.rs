@@ -166,7 +166,7 @@ impl Mount {
         }
         self.saver().lower_dirty_mark(id);
         if self.view.is_strict() {
-            self.client.send_reports().await?;
+            self.client.write_reports().send().await?;
         }
         Ok(())
     }

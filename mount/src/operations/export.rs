@@ -56,7 +56,7 @@ pub async fn prepare_use(mount: &Mount, inode: ExportedInode) -> Outcome<()> {
 async fn check_reachable(mount: &Mount, id: FileId) -> Outcome<()> {
     let cached_parent = |at: &FileId| {
         let EntryName { directory, name } = mount.view.inodes().names_of(*at).pop()?;
-        let (attr, _) = mount.client.known_name(directory, &name)??;
+        let (attr, _) = mount.client.cached_names().known_name(directory, &name)??;
         (attr.file == *at).then_some(directory)
     };
     let root = mount.view.root();

@@ -46,6 +46,7 @@ impl Lookups<'_> {
         let recent_names = self.view.recent_names();
         let found = self
             .client
+            .cached_names()
             .known_name(place.directory, &place.name)
             .filter(|_| !self.pending.has_write_behind())?;
         let Some((attr, read_ns)) = found else {
@@ -84,7 +85,7 @@ impl Lookups<'_> {
         }
 
         let requested_at = Instant::now();
-        let known = self.client.look_up(directory, name).await?;
+        let known = self.client.cached_names().look_up(directory, name).await?;
         let (known, requested_at) = self.stats.with_deferred_attrs(known, requested_at).await?;
 
         // The kernel holds the directory's lock, which can block other clients' changes. So wait only briefly
@@ -94,7 +95,7 @@ impl Lookups<'_> {
         let may_be_recent = !self.view.is_strict() && self.handles.get(attr.file).is_none();
         let exact = async {
             if may_be_recent {
-                self.client.add_recent_length(&mut known);
+                self.client.open_lengths().add_recent_length(&mut known);
             }
             self.stats.exact_stat(known, requested_at).await
         };

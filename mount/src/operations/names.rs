@@ -148,7 +148,7 @@ impl Names<'_> {
         let _guard = self.pending.flush_delayed_for(&[AffectedName::NewOrDirectory(&place)], &[id]).await?;
         // The masters refuse delayed changes of a file that also has a name outside this mount's delegations.
         self.pending.prepare_link(id).await?;
-        let known = self.client.look_up_inode(id).await?;
+        let known = self.client.cached_names().look_up_inode(id).await?;
         if known.attr.links == 0 {
             return Err(Errno::ENOENT);
         }

@@ -87,11 +87,11 @@ impl Opener<'_> {
         let mut first = None;
         let seen = if flags & libc::O_ACCMODE == libc::O_RDONLY {
             let requested_at = Instant::now();
-            let mut known = self.client.look_up_inode(id).await?;
+            let mut known = self.client.cached_names().look_up_inode(id).await?;
             let mut early = None;
             let will_be_read = flags & libc::O_DIRECT == 0 && self.will_be_read(&known.attr);
             if will_be_read {
-                early = self.client.ask_length_and_bytes(&mut known, PREFETCH_BYTES).await;
+                early = self.client.open_lengths().ask_length_and_bytes(&mut known, PREFETCH_BYTES).await;
             }
 
             let seen = self.stats.exact_stat(known.clone(), requested_at).await?;
@@ -105,7 +105,10 @@ impl Opener<'_> {
             // lookup.
             let requested_at = Instant::now();
             self.stats
-                .exact_stat(self.client.lookup_with_length(&inode_path(id), id).await?, requested_at)
+                .exact_stat(
+                    self.client.open_lengths().lookup_with_length(&inode_path(id), id).await?,
+                    requested_at,
+                )
                 .await?
         };
         if seen.attr.kind != FileKind::File {

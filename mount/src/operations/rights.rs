@@ -73,7 +73,7 @@ impl Mount {
 impl Rights<'_> {
     /// The attributes of an inode, if this mount would have heard of another machine's change of them.
     fn leased_rights(&self, id: FileId) -> Option<Attr> {
-        self.pending.delegated_rights(id).or_else(|| Some(self.client.known_attr(id)?.0))
+        self.pending.delegated_rights(id).or_else(|| Some(self.client.cached_names().known_attr(id)?.0))
     }
 
     /// The owner in a recent answer of the masters about an open file. They lease nothing in a directory that
@@ -100,7 +100,7 @@ impl Rights<'_> {
         let handles = self.handles.clone();
         handles.set_rights_request(id, Some(Overdue));
         client::task::spawn(async move {
-            let _ = client.look_up_inode(id).await;
+            let _ = client.cached_names().look_up_inode(id).await;
             handles.set_rights_request(id, None);
         });
     }
@@ -113,7 +113,7 @@ impl Rights<'_> {
             return Ok(attr);
         }
         self.pending.flush_inode(id).await?;
-        Ok(self.client.look_up_inode(id).await?.attr)
+        Ok(self.client.cached_names().look_up_inode(id).await?.attr)
     }
 
     /// Whether a file is known to have no set-id bits that a write would clear.

@@ -104,7 +104,7 @@ impl Saver<'_> {
     pub async fn sync_mount(&self) -> Outcome<()> {
         let saved: client::Result<()> = self.flush_open_files().await.into_iter().collect();
         self.pending.flush_all().await?;
-        saved.and(self.client.send_reports().await)?;
+        saved.and(self.client.write_reports().send().await)?;
         let files = self.handles.unsaved_files();
         files.iter().for_each(|file| self.lower_dirty_mark(*file));
         let mut open = files.into_iter().filter_map(|file| self.handles.get(file));
@@ -129,7 +129,7 @@ impl Saver<'_> {
         if self.pending.flush_all().await.is_err() && self.pending.check_not_lost().is_ok() {
             return Err("the masters do not take delayed changes".into());
         }
-        saved.push(self.client.send_reports().await);
+        saved.push(self.client.write_reports().send().await);
         let unanswered =
             saved.into_iter().filter_map(Result::err).find(|error| !matches!(error, Error::Refused(_)));
         unanswered.map_or(Ok(()), |error| Err(error.to_string()))
@@ -137,7 +137,7 @@ impl Saver<'_> {
 
     /// Sends the pending requests to seal chunks. A timeout is harmless: an unsealed file is only slower.
     pub async fn send_seals(&self) {
-        let _ = timeout(SEAL_TIMEOUT, self.client.send_seals()).await;
+        let _ = timeout(SEAL_TIMEOUT, self.client.seals().send_seals()).await;
     }
 
     /// Lowers all dirty marks after `save_all`, while no request is in progress. Returns whether everything

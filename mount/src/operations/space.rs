@@ -21,11 +21,11 @@ impl Mount {
     }
 
     async fn space_of(&self, id: FileId) -> client::Result<StatfsSpace> {
-        if let Some(space) = self.client.space(&inode_path(id)).await? {
+        if let Some(space) = self.client.admin().space(&inode_path(id)).await? {
             return Ok(StatfsSpace { total: space.total, free: space.free });
         }
-        let stores = self.client.stores().await?;
-        let policy = self.client.policy(&inode_path(id)).await?;
+        let stores = self.client.admin().stores().await?;
+        let policy = self.client.admin().policy(&inode_path(id)).await?;
         let replicas = u64::from(policy.replication.unwrap_or(1).max(1));
         let live = || stores.iter().filter(|s| s.up);
         let capacity: u64 = live().map(|s| s.capacity).sum();

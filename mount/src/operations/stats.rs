@@ -32,7 +32,7 @@ impl Stats<'_> {
     /// knows.
     pub(super) async fn stat_with_layout(&self, id: FileId) -> Outcome<ExactStat> {
         let requested_at = Instant::now();
-        let known = self.client.look_up_inode(id).await?;
+        let known = self.client.cached_names().look_up_inode(id).await?;
         self.exact_stat(known, requested_at).await
     }
 
@@ -48,10 +48,10 @@ impl Stats<'_> {
         self.pending.flush_inode(id).await?;
         let requested_at = Instant::now();
         let since = boot_time();
-        let mut known = self.client.look_up_inode(id).await?;
+        let mut known = self.client.cached_names().look_up_inode(id).await?;
         let mut age = Age::Fresh(since);
         if may_be_recent && !self.handles.is_written(id) {
-            self.client.add_recent_length(&mut known);
+            self.client.open_lengths().add_recent_length(&mut known);
             age = Age::Recent(since);
         } else if let Some(new) = self.handles.get_if_new(id).filter(|_| may_be_recent) {
             new.add_recent_length(&mut known).await;
@@ -69,7 +69,8 @@ impl Stats<'_> {
         let is_current =
             |stat: &KernelAttr| !self.handles.is_written(id) && self.view.has_kernel_length(&stat.attr);
         self.view.getattr_cache().take(thread, Some(id)).filter(is_current).or_else(|| {
-            let (attr, read_ns) = self.client.known_attr(id).filter(|_| !self.pending.has_write_behind())?;
+            let (attr, read_ns) =
+                self.client.cached_names().known_attr(id).filter(|_| !self.pending.has_write_behind())?;
             (attr.kind != FileKind::File).then_some(KernelAttr::exact(attr, read_ns))
         })
     }
@@ -85,7 +86,9 @@ impl Stats<'_> {
         if let Some(attr) = self.pending.delegated_attr(id).await? {
             return Ok(attr.target);
         }
-        if let Some((attr, _)) = self.client.known_attr(id).filter(|(attr, _)| !attr.target.is_empty()) {
+        if let Some((attr, _)) =
+            self.client.cached_names().known_attr(id).filter(|(attr, _)| !attr.target.is_empty())
+        {
             return Ok(attr.target);
         }
         self.pending.flush_inode(id).await?;
@@ -130,17 +133,17 @@ impl Stats<'_> {
             return open.exact_stat(known, requested_at).await.map_err(Errno::from);
         }
 
-        if self.client.reported_since(file, requested_at) {
+        if self.client.write_reports().reported_since(file, requested_at) {
             // The reply may predate this mount's last report of the file's writes, which is no longer kept
             // locally.
             requested_at = Instant::now();
             known = self.client.lookup_with_chunk(&inode_path(file)).await?;
         }
         if !self.view.is_strict() {
-            self.client.seal_if_idle(&known);
+            self.client.seals().seal_if_idle(&known);
         }
 
-        let written = self.client.unconfirmed_mtime(file, requested_at);
+        let written = self.client.write_reports().unconfirmed_mtime(file, requested_at);
         let mut seen = self.client.exact_stat(known).await?;
         apply_write_time(&mut seen.attr, written);
         Ok(seen)

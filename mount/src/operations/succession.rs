@@ -21,15 +21,15 @@ impl Mount {
         // Fence the previous worker: its late request could give back a claim that this worker has
         // reacquired.
         for [low, high] in inherited.peek(RecordKind::Client) {
-            self.client.fence(ClientId(u128::from(high) << 64 | u128::from(low))).await?;
+            self.client.succession().fence(ClientId(u128::from(high) << 64 | u128::from(low))).await?;
         }
         let has_files = !inherited.peek::<0>(RecordKind::Handle).is_empty();
-        let may_be_described = has_files && self.client.status().await?.has(Feature::BeginWrite);
+        let may_be_described = has_files && self.client.admin().status().await?.has(Feature::BeginWrite);
         self.locks.fence_last_worker(journal, inherited).await?;
 
         inherited.take::<2>(RecordKind::Client).for_each(drop);
         let record = journal.add(RecordKind::Client, &[0, 0], &[]);
-        self.client.watch_id(move |id| {
+        self.client.succession().watch_id(move |id| {
             record.set_word(0, id.0 as u64);
             record.set_word(1, (id.0 >> 64) as u64);
         });
@@ -66,7 +66,7 @@ impl Mount {
 
     async fn report_unsaved(&self, files: Vec<FileId>) {
         // A file with unsaved data can also have synced writes whose time is not reported.
-        if let Err(error) = self.client.report_written(&files).await {
+        if let Err(error) = self.client.write_reports().report_written(&files).await {
             tracing::warn!(%error, "cannot report the times of written files to the masters; trying again");
         }
     }

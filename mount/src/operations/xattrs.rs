@@ -45,7 +45,7 @@ impl Mount {
 
 impl Xattrs<'_> {
     pub async fn list(&self, id: FileId) -> Outcome<Vec<(Vec<u8>, Vec<u8>)>> {
-        if self.client.lacks_xattrs(id) {
+        if self.client.cached_names().lacks_xattrs(id) {
             return Ok(vec![]);
         }
         // Send a deferred mode first, since the access control list depends on it.
@@ -125,7 +125,7 @@ impl Xattrs<'_> {
             Some(attr) => attr,
             None => {
                 self.pending.flush_inode(id).await?;
-                self.client.look_up_inode(id).await?.attr
+                self.client.cached_names().look_up_inode(id).await?.attr
             }
         };
         if attr.mode & libc::S_ISGID == 0

@@ -103,7 +103,7 @@ impl WriteBehindSender {
     /// The masters do not know delegations, or cannot be reached.
     pub async fn start(client: Client, handles: Arc<Handles>, name: String) -> io::Result<Arc<Self>> {
         client.wait_for_feature(Feature::Delegations, |_| {}).await.map_err(io::Error::other)?;
-        let is_wide = client.status().await.map_err(io::Error::other)?.has(Feature::WideDelegations);
+        let is_wide = client.admin().status().await.map_err(io::Error::other)?.has(Feature::WideDelegations);
 
         let explain = |error: Error| match error.code() {
             Some(Code::NoRight) => io::Error::other(if is_wide {
@@ -116,7 +116,7 @@ impl WriteBehindSender {
         // A mount works without delegations while the masters are full. `renew_delegations` registers a
         // holder later.
         let is_full = |error: &Error| error.code() == Some(Code::MasterFull);
-        let holder = match client.begin_delegations(name.clone()).await {
+        let holder = match client.delegations().begin_delegations(name.clone()).await {
             Err(error) if is_full(&error) => {
                 tracing::warn!(%error, "write-behind begins when the masters have space again");
                 NO_HOLDER
@@ -222,7 +222,7 @@ impl WriteBehindSender {
     async fn send_batch(&self, number: u64, changes: Vec<Change>, removed_since: &mut Option<Instant>) {
         let holder = self.holder();
         let request = DelegationRequest::Batch { holder, number, changes };
-        let error = match self.client.delegation(request).await {
+        let error = match self.client.delegations().delegation(request).await {
             Ok(reply) => {
                 *removed_since = None;
                 if let Some(DelegationReply::Recalls(recalls)) = reply {
@@ -291,10 +291,10 @@ impl WriteBehindSender {
             alike.take(BATCH_MAX).collect()
         };
         self.forget_contents();
-        self.client.drop_in_kernel(&directories).await;
+        self.client.cached_names().drop_in_kernel(&directories).await;
         let holder = self.holder();
         let request = DelegationRequest::Return { holder, directories: directories.clone(), recalled };
-        match self.client.delegation(request).await {
+        match self.client.delegations().delegation(request).await {
             Ok(_) => self.core().returned(&directories),
             Err(error) if error.code() == Some(Code::ClientEnded) => self.lose_delegations(holder, &error),
             Err(_) => tokio::time::sleep(RETRY_DELAY).await,
@@ -306,7 +306,8 @@ impl WriteBehindSender {
         while !self.has_lost_changes.load(Ordering::Acquire) {
             let sent = boot_time();
             let holder = self.holder();
-            match self.client.delegation_recalls(holder, Instant::now() + RECALLS_TIMEOUT).await {
+            match self.client.delegations().delegation_recalls(holder, Instant::now() + RECALLS_TIMEOUT).await
+            {
                 Ok(recalls) => {
                     let now = boot_time();
                     let mut core = self.core();
@@ -358,7 +359,7 @@ impl WriteBehindSender {
 
     async fn register_again(&self) {
         while !self.has_lost_changes.load(Ordering::Acquire) {
-            match self.client.begin_delegations(self.mount_name.clone()).await {
+            match self.client.delegations().begin_delegations(self.mount_name.clone()).await {
                 Ok(holder) => {
                     *self.holder.lock() = holder;
                     return;
@@ -531,7 +532,7 @@ impl WriteBehindSender {
             // End the delegations only after a complete flush, or the masters would discard changes in
             // flight.
             self.is_ending.store(true, Ordering::Release);
-            let end = self.client.delegation(DelegationRequest::End { holder: self.holder() });
+            let end = self.client.delegations().delegation(DelegationRequest::End { holder: self.holder() });
             let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, end).await;
         }
         sent

@@ -113,15 +113,22 @@ impl PendingChanges {
         let left = duration(until.since(now));
         let mut ttls = Ttls::default();
         if let Some(place) = place.filter(|place| core.holds(place.directory, now)) {
-            self.client.record_kernel_entry(place.directory, Some(&place.name[..]), inode, until);
+            self.client.cached_names().record_kernel_entry(
+                place.directory,
+                Some(&place.name[..]),
+                inode,
+                until,
+            );
             ttls.name = left;
         } else if place.is_some() {
             // The parent of a delegated directory need not be delegated. Then the name cache determines the
             // TTL.
-            ttls.name = duration(self.client.kernel_times(place.map(EntryName::as_key), Some(inode), 0).name);
+            ttls.name = duration(
+                self.client.cached_names().kernel_times(place.map(EntryName::as_key), Some(inode), 0).name,
+            );
         }
         if let Some(home) = core.home(inode, now) {
-            self.client.record_kernel_entry(home, None, inode, until);
+            self.client.cached_names().record_kernel_entry(home, None, inode, until);
             ttls.attr = left;
         }
         ttls
@@ -358,7 +365,7 @@ impl PendingChanges {
                 // applies from the reply on, since the masters get it with the name.
                 Some(file) if self.has_unsent_name(inode) => file.forget_time_in_turn(),
                 Some(file) => file.forget_time().await,
-                None => self.client.forget_mtime(inode).await,
+                None => self.client.write_reports().forget_mtime(inode).await,
             }
         }
 

@@ -87,17 +87,17 @@ impl KernelView {
     /// worker could not invalidate these entries.
     pub async fn pause_caching(&self) {
         self.is_caching_paused.store(true, Ordering::Release);
-        self.client.pause_cache(true);
+        self.client.cached_names().pause_cache(true);
         // Names in delegated directories do not depend on the lease.
         let delegated = boot_time() + Span::from_ms(CACHE_MS);
-        let left = || duration(delegated.max(self.client.cached_until()).since(boot_time()));
+        let left = || duration(delegated.max(self.client.cached_names().cached_until()).since(boot_time()));
         while !left().is_zero() {
             tokio::time::sleep(left()).await;
         }
     }
 
     pub fn resume_caching(&self) {
-        self.client.pause_cache(false);
+        self.client.cached_names().pause_cache(false);
         self.is_caching_paused.store(false, Ordering::Release);
     }
 

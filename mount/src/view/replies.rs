@@ -111,7 +111,11 @@ impl KernelView {
         let mut ttls = match (file.snapshot_and_file().0, stat.read_at_ns) {
             (0, 0) => self.pending.delegated_ttls(cached, file),
             (0, read_ns) => {
-                let ttls = self.client.kernel_times(cached.map(EntryName::as_key), Some(file), read_ns);
+                let ttls = self.client.cached_names().kernel_times(
+                    cached.map(EntryName::as_key),
+                    Some(file),
+                    read_ns,
+                );
                 Ttls { name: duration(ttls.name), attr: duration(ttls.attr) }
             }
             _ => {
@@ -141,7 +145,7 @@ impl KernelView {
     /// The attributes for the reply about an inode that this mount has just created.
     fn new_inode_attr(&self, place: &EntryName, attr: Attr) -> KernelAttr {
         self.recent_names.record(&attr, place.clone(), None);
-        let (attr, read_ns) = self.client.known_attr(attr.file).unwrap_or((attr, 0));
+        let (attr, read_ns) = self.client.cached_names().known_attr(attr.file).unwrap_or((attr, 0));
         KernelAttr::exact(attr, read_ns)
     }
 
@@ -267,7 +271,7 @@ impl KernelView {
         self.inodes.remove_name(place);
         let began = Instant::now();
         let cached = (self.caches_names() && invalidates_negative_entries()).then_some(place.as_key());
-        let time = duration(self.client.kernel_times(cached, None, 0).name);
+        let time = duration(self.client.cached_names().kernel_times(cached, None, 0).name);
         if time.is_zero() {
             return reply.error(fuser::Errno::ENOENT);
         }
@@ -278,14 +282,14 @@ impl KernelView {
     /// Records that a program has removed a name, which also evicts it from the kernel's cache.
     pub fn on_name_removed(&self, place: &EntryName) {
         self.inodes.remove_name(place);
-        self.client.has_removed(&place.to_key());
+        self.client.cached_names().on_removed(&place.to_key());
     }
 
     /// Replies to a successful rename or exchange, which the kernel then applies to its own cache.
     pub async fn reply_renamed(&self, reply: ReplyEmpty, old: EntryName, new: EntryName, exchanges: bool) {
         // Expire a moved name if the masters would send no invalidation for it.
         let must_expire = |from: &EntryName, to: &EntryName| {
-            self.client.has_moved(&from.to_key(), &to.to_key())
+            self.client.cached_names().on_moved(&from.to_key(), &to.to_key())
                 && !self.pending.holds_delegation(to.directory)
         };
         let expires_new = must_expire(&old, &new);

@@ -51,14 +51,14 @@ async fn run_round(setup: Setup<'_>, round: u32, seed: u64, outcome: &mut Outcom
     }
     cluster.start_all()?;
     let client = cluster.wait_until_healthy().await?;
-    client.set_policy(b"/", Policy { chunk_bytes: Some(MIB), ..Policy::default() }).await?;
+    client.admin().set_policy(b"/", Policy { chunk_bytes: Some(MIB), ..Policy::default() }).await?;
     let mut files = fill(&client, &mut rng).await?;
-    let full = client.stores().await?.swap_remove(0);
+    let full = client.admin().stores().await?.swap_remove(0);
     for (path, _) in files.extract_if(.., |_, _| rng.random()) {
         client.unlink(path.as_bytes(), false).await?;
     }
     client.empty_trash().await?;
-    let is_emptied = async || Ok(client.stores().await?[0].used < full.used / 3 * 2);
+    let is_emptied = async || Ok(client.admin().stores().await?[0].used < full.used / 3 * 2);
     wait("the deleted files keep their space", is_emptied).await?;
 
     let mut life = AgingCluster { cluster, client: &client, rng: StdRng::seed_from_u64(!seed) };
@@ -162,7 +162,7 @@ impl AgingCluster<'_> {
         // Holes do not count as capacity until compaction merges them, which begins within two seconds.
         tokio::time::sleep(Duration::from_millis(self.rng.random_range(500..2500))).await;
         self.crash("cs1").await?;
-        let is_compacted = async || Ok(client.stores().await?[0].capacity > full.capacity / 10 * 9);
+        let is_compacted = async || Ok(client.admin().stores().await?[0].capacity > full.capacity / 10 * 9);
         wait("the holes of the deleted files stay unusable", is_compacted).await?;
 
         for name in self.cluster.chunkservers()? {
@@ -170,39 +170,41 @@ impl AgingCluster<'_> {
         }
         self.crash_during_move("cs2").await?;
         let have_data =
-            async || Ok(client.stores().await?.iter().all(|store| store.used > store.capacity / 10));
+            async || Ok(client.admin().stores().await?.iter().all(|store| store.used > store.capacity / 10));
         wait("an added disk gets no data", have_data).await?;
 
         self.restart_with_disk("cs1", "replacement").await?;
-        let stores = client.stores().await?;
+        let stores = client.admin().stores().await?;
         let failed =
             stores.iter().find(|s| s.server == full.server && !s.up).context("the removed disk is up")?.store;
-        client.give_up(failed).await?;
+        client.admin().give_up(failed).await?;
         super::wait_until_repaired(client).await?;
 
         self.cluster.add_chunkserver(&spec(DISK_CAPACITIES[3]), client).await?;
         let drained = ServerId(3);
-        client.drain(drained, true).await?;
+        client.admin().drain(drained, true).await?;
         self.crash_during_move(&leader(client).await?).await?;
         let is_empty =
-            async || Ok(client.drains().await?.iter().all(|drain| drain.chunks + drain.copies == 0));
+            async || Ok(client.admin().drains().await?.iter().all(|drain| drain.chunks + drain.copies == 0));
         wait("the drain does not end", is_empty).await?;
-        Ok(client.drain(drained, false).await?)
+        Ok(client.admin().drain(drained, false).await?)
     }
 
     /// Starts a chunkserver again with its first disk and a new one.
     async fn restart_with_disk(&mut self, name: &str, disk: &str) -> anyhow::Result<()> {
-        let known = self.client.stores().await?.len();
+        let known = self.client.admin().stores().await?.len();
         self.cluster.stop_server(name)?;
         std::fs::create_dir(self.cluster.dir().join(name).join(disk))?;
         self.cluster.configure(name, "data", &format!("[\"data\", \"{disk}\"]"))?;
         self.cluster.start(name)?;
-        wait("a new disk does not register", async || Ok(self.client.stores().await?.len() > known)).await?;
+        wait("a new disk does not register", async || Ok(self.client.admin().stores().await?.len() > known))
+            .await?;
         self.cluster.wait_until_healthy().await.map(drop)
     }
 
     async fn crash_during_move(&mut self, name: &str) -> anyhow::Result<()> {
-        let is_moving = async || Ok(self.client.repairs().await?.0.iter().any(|item| item.target.is_some()));
+        let is_moving =
+            async || Ok(self.client.admin().repairs().await?.0.iter().any(|item| item.target.is_some()));
         wait("nothing moves", is_moving).await?;
         self.crash(name).await
     }
@@ -237,13 +239,14 @@ async fn wait_until_stable(client: &Client, files: &Files) -> anyhow::Result<()>
         Ok(before == configs(client, files).await?)
     };
     wait("chunks go on moving", rests).await?;
-    let servers: BTreeMap<_, _> = client.stores().await?.iter().map(|s| (s.store, s.server)).collect();
+    let servers: BTreeMap<_, _> =
+        client.admin().stores().await?.iter().map(|s| (s.store, s.server)).collect();
     for config in configs(client, files).await? {
         let of_chunk: std::collections::BTreeSet<_> =
             config.members.iter().map(|id| servers.get(id)).collect();
         ensure!(of_chunk.len() == 3 && config.members.len() == 3, "{config:?} is not on three servers");
     }
-    let mut problems = client.health_report().await?.problems;
+    let mut problems = client.admin().health_report().await?.problems;
     // This drill kills the same servers several times, and its load can be too much for a small machine.
     problems
         .retain(|problem| !problem.is(ProblemCode::ServersFlapping) && !problem.is(ProblemCode::Overloaded));

@@ -76,7 +76,7 @@ impl DrillRound<'_> {
     async fn run(mut self, fault: CodedFault) -> anyhow::Result<()> {
         self.client.mkdir(DIRECTORY, true, 0o755).await?;
         let policy = Policy { chunk_bytes: Some(CHUNK_BYTES), trash: Some(false), ..Policy::default() };
-        self.client.set_policy(DIRECTORY, policy).await?;
+        self.client.admin().set_policy(DIRECTORY, policy).await?;
         let files = Files::write(&self.client, self.rng).await?;
         erasure::encode_now(&self.client, DIRECTORY).await?;
         if fault != CodedFault::PowerLoss {
@@ -189,7 +189,7 @@ impl DrillRound<'_> {
     async fn wait_for_job(&self) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
-            let report = self.client.erasure(DIRECTORY).await?;
+            let report = self.client.admin().erasure(DIRECTORY).await?;
             if report.jobs > 0 {
                 return Ok(());
             }

@@ -32,7 +32,7 @@ const SLOW_WRITES_PER_S: u32 = 20;
 async fn wait_until_unsuspected(cluster: &Cluster, client: &Client) -> anyhow::Result<()> {
     let store = store_of(cluster, VICTIM)?;
     let began = Instant::now();
-    while client.stores().await?.iter().any(|s| s.store == store && s.doubted) {
+    while client.admin().stores().await?.iter().any(|s| s.store == store && s.doubted) {
         ensure!(began.elapsed() <= REPAIR_TIMEOUT, "{store} is still doubted");
         tokio::time::sleep(SUSPICION_POLL_INTERVAL).await;
     }
@@ -47,7 +47,7 @@ pub(super) async fn hang_disk(cluster: &Cluster, disk: &LoopDisk, client: &Clien
     let began = Instant::now();
     let mut left_after = None;
     while began.elapsed() < HANG_DURATION {
-        if left_after.is_none() && !client.stores().await?.iter().any(|s| s.store == store && s.up) {
+        if left_after.is_none() && !client.admin().stores().await?.iter().any(|s| s.store == store && s.up) {
             left_after = Some(began.elapsed());
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -62,12 +62,12 @@ pub(super) async fn hang_disk(cluster: &Cluster, disk: &LoopDisk, client: &Clien
 /// Freezes the leader's disk. Another master must take over long before the election timeout, and lead while
 /// the disk hangs.
 pub(super) async fn hang_leader(disk: &LoopDisk, client: &Client) -> anyhow::Result<String> {
-    let before = client.status().await?.leader;
+    let before = client.admin().status().await?.leader;
     let _frozen = disk.freeze()?;
     let began = Instant::now();
     let mut changed = None;
     while began.elapsed() < HANG_DURATION {
-        if changed.is_none() && client.status().await?.leader != before {
+        if changed.is_none() && client.admin().status().await?.leader != before {
             changed = Some(began.elapsed());
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -93,7 +93,7 @@ pub(super) async fn slow_disk(
     let began = Instant::now();
     let mut is_suspected = false;
     while began.elapsed() < HANG_DURATION {
-        is_suspected |= client.stores().await?.iter().any(|s| s.store == store && s.doubted);
+        is_suspected |= client.admin().stores().await?.iter().any(|s| s.store == store && s.doubted);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     ensure!(is_suspected, "the masters do not suspect {store}, whose disk is slow");
@@ -108,7 +108,7 @@ pub(super) async fn unplug_disk(
     let store = store_of(cluster, VICTIM)?;
     let began = Instant::now();
     disk.unplug()?;
-    while client.stores().await?.iter().any(|s| s.store == store && s.up) {
+    while client.admin().stores().await?.iter().any(|s| s.store == store && s.up) {
         ensure!(began.elapsed() <= REPAIR_TIMEOUT, "{store} is still in service");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

@@ -183,7 +183,7 @@ impl FaultContext<'_> {
     }
 
     async fn kill_two_masters(&mut self) -> anyhow::Result<()> {
-        let leader = self.client.status().await?.leader.context("no master leads")?;
+        let leader = self.client.admin().status().await?.leader.context("no master leads")?;
         let names = [format!("m{leader}"), format!("m{}", leader % 3 + 1)];
         for name in &names {
             self.cluster.kill(name)?;
@@ -200,21 +200,21 @@ impl FaultContext<'_> {
     async fn drain(&mut self) -> anyhow::Result<()> {
         let name = self.victim().await?;
         let store = store_of(self.cluster, &name)?;
-        let stores = self.client.stores().await?;
+        let stores = self.client.admin().stores().await?;
         let server = stores.iter().find(|s| s.store == store).context("it is not in the table")?.server;
-        self.client.drain(server, true).await?;
+        self.client.admin().drain(server, true).await?;
         let began = Instant::now();
         loop {
-            let drains = self.client.drains().await?;
+            let drains = self.client.admin().drains().await?;
             if !drains.iter().any(|d| d.server == server && d.chunks + d.copies > 0) {
                 break;
             }
             if began.elapsed() > REPAIR_TIMEOUT {
-                bail!("{drains:?}: not drained; {:?}", self.client.repairs().await?.0.first());
+                bail!("{drains:?}: not drained; {:?}", self.client.admin().repairs().await?.0.first());
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        Ok(self.client.drain(server, false).await?)
+        Ok(self.client.admin().drain(server, false).await?)
     }
 
     /// Disconnects hosts for some time.
@@ -286,7 +286,7 @@ pub(super) async fn wait_for_problem(
 ) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
-        let problems = client.health_report().await?.problems;
+        let problems = client.admin().health_report().await?.problems;
         if problems.iter().any(|problem| problem.is(code)) == is_there {
             return Ok(());
         }
@@ -301,9 +301,9 @@ pub(super) async fn wait_for_problem(
 /// Waits until every chunk has all its replicas.
 pub(super) async fn wait_until_repaired(client: &Client) -> anyhow::Result<()> {
     let began = Instant::now();
-    while client.status().await?.degraded > 0 || client.repairs().await?.1 > 0 {
+    while client.admin().status().await?.degraded > 0 || client.admin().repairs().await?.1 > 0 {
         if began.elapsed() > REPAIR_TIMEOUT {
-            let (items, count) = client.repairs().await?;
+            let (items, count) = client.admin().repairs().await?;
             bail!("{count} chunks still lack members: {:?}", items.first());
         }
         tokio::time::sleep(Duration::from_millis(50)).await;

@@ -39,7 +39,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     let (mut cluster, client) = setup.start(&setup.home.join("cluster"), &Spec::small(3, 4)).await?;
     client.mkdir(b"/files", true, 0o755).await?;
     let policy = Policy { chunk_bytes: Some(CHUNK_BYTES), ..Policy::default() };
-    client.set_policy(b"/files", policy).await?;
+    client.admin().set_policy(b"/files", policy).await?;
     let two = |names: [&str; 2], options: &[&str]| {
         let [first, second] =
             names.map(|name| DrillMount::new(setup.home, name, &cluster, setup.binary, options));

@@ -30,7 +30,7 @@ pub(super) async fn run(
     let began = Instant::now();
     let mut first = None;
     loop {
-        let used: Vec<u64> = client.stores().await?.iter().filter(|s| s.up).map(|s| s.used).collect();
+        let used: Vec<u64> = client.admin().stores().await?.iter().filter(|s| s.up).map(|s| s.used).collect();
         let least = used.iter().min().copied().unwrap_or(0);
         let most = used.iter().max().copied().unwrap_or(0);
         // Usage reaches the masters with a delay, so remember the extremes.

@@ -170,8 +170,8 @@ async fn wait_for_snapshot(dir: &Path) -> anyhow::Result<()> {
 
 async fn make_leader(client: &Client, master: u64) -> anyhow::Result<()> {
     let began = Instant::now();
-    while client.status().await?.leader != Some(master) {
-        let asked = client.transfer_leader(master).await;
+    while client.admin().status().await?.leader != Some(master) {
+        let asked = client.admin().transfer_leader(master).await;
         ensure!(began.elapsed() < TRANSFER_TIMEOUT, "master {master} does not lead: {asked:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -83,8 +83,9 @@ async fn cairn(setup: Setup<'_>, line: &str) -> Result<serde_json::Value> {
 
 async fn wait_for_first_copy(second: &Client, dir: &str) -> Result<()> {
     let began = Instant::now();
-    second.wait_for_mirrors().await?;
+    second.admin().wait_for_mirrors().await?;
     while !second
+        .admin()
         .mirrors()
         .await?
         .iter()

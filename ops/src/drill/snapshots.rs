@@ -137,7 +137,7 @@ async fn rewrite_until_stopped(client: Client, stop: Arc<AtomicBool>) -> anyhow:
 }
 
 async fn used_bytes(client: &Client) -> anyhow::Result<u64> {
-    Ok(client.stores().await?.iter().map(|s| s.used).sum())
+    Ok(client.admin().stores().await?.iter().map(|s| s.used).sum())
 }
 
 /// Waits until the disks contain at most this much data. Returns how long that took.
@@ -182,7 +182,7 @@ async fn run_round(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Resu
         tokio::spawn(create_until_stopped(Client::connect(config.clone()).await?, stop.clone(), "creates"));
     tokio::time::sleep(Duration::from_millis(500)).await;
     let began = Instant::now();
-    client.take_snapshot(b"/tree", b"before").await?;
+    client.admin().take_snapshot(b"/tree", b"before").await?;
     let took = began.elapsed();
     tokio::time::sleep(Duration::from_millis(500)).await;
     stop.store(true, Ordering::Relaxed);
@@ -192,12 +192,12 @@ async fn run_round(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Resu
     let stop = Arc::new(AtomicBool::new(false));
     let load = tokio::spawn(rewrite_until_stopped(Client::connect(config.clone()).await?, stop.clone()));
     for n in 0..CONSECUTIVE_SNAPSHOTS {
-        client.take_snapshot(b"/writes", format!("s{n}").as_bytes()).await?;
+        client.admin().take_snapshot(b"/writes", format!("s{n}").as_bytes()).await?;
     }
     stop.store(true, Ordering::Relaxed);
     outcome.add_wait_after_fault("small writes, snapshots in a row", load.await??);
     for n in 0..CONSECUTIVE_SNAPSHOTS {
-        client.delete_snapshot(b"/writes", format!("s{n}").as_bytes()).await?;
+        client.admin().delete_snapshot(b"/writes", format!("s{n}").as_bytes()).await?;
     }
 
     let changing = tokio::spawn({
@@ -216,7 +216,7 @@ async fn run_round(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Resu
     for_each_file(&config, FILES, WORKERS, verify).await.context("verify the snapshot")?;
     outcome.count("files verified, in the snapshot and out of it", FILES);
 
-    client.delete_snapshot(b"/tree", b"before").await?;
+    client.admin().delete_snapshot(b"/tree", b"before").await?;
     for dir in ["/tree", "/moved", "/creates", "/writes"] {
         client.unlink(dir.as_bytes(), true).await?;
     }
@@ -238,7 +238,7 @@ async fn run_round(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Resu
     client.unlink(b"/storm", true).await?;
     client.empty_trash().await?;
     let emptied = wait_until_freed(&client, at_first).await.context("after the storm")?;
-    let (chunks, files) = client.status().await.map(|s| (s.chunks, s.files))?;
+    let (chunks, files) = client.admin().status().await.map(|s| (s.chunks, s.files))?;
     outcome.notes.push(format!(
         "{FILES} files created and deleted again: the disks are as before after {} s; {chunks} chunks, {files} names left",
         emptied.as_secs()

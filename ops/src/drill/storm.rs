@@ -78,7 +78,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
 
 async fn kill_leader(cluster: &mut Cluster, client: &Client) -> anyhow::Result<()> {
     // During an election there is no known leader.
-    let Some(leader) = client.status().await?.leader else { return Ok(()) };
+    let Some(leader) = client.admin().status().await?.leader else { return Ok(()) };
     let name = format!("m{leader}");
     cluster.kill(&name)?;
     tokio::time::sleep(Duration::from_secs(1)).await;

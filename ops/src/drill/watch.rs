@@ -180,7 +180,7 @@ impl WatchDrill<'_> {
     /// Fetches and reports new events. Errors are ignored: the next call retries, and the verdict does not
     /// depend on events.
     async fn report_events(&self, client: &Client, query: &mut EventQuery, all: &mut Vec<Event>) {
-        let Ok(page) = client.events(*query).await else { return };
+        let Ok(page) = client.admin().events(*query).await else { return };
         *query = EventQuery { after: page.next_after, ..EventQuery::default() };
         page.events
             .iter()

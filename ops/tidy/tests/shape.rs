@@ -175,10 +175,15 @@ fn methods(code: &str, name: &str) -> usize {
 
 #[test]
 fn central_types_leave_their_jobs_to_others() {
-    for (folder, name, limit) in
-        [("master/core", "Metadata", 60), ("mount", "Mount", 60), ("master/src", "Rpc", 10)]
-    {
-        let count: usize = sources(folder).iter().map(|source| methods(source.product(), name)).sum();
+    for (folder, name, limit) in [
+        ("master/core", "Metadata", 60),
+        ("master/core", "Namespace", 90),
+        ("mount", "Mount", 60),
+        ("master/src", "Rpc", 10),
+        ("client/src", "Client", 100),
+    ] {
+        let present = sources(folder).into_iter().filter(|source| !source.path.contains("/released"));
+        let count: usize = present.map(|source| methods(source.product(), name)).sum();
         assert!((1..=limit).contains(&count), "`{name}` has {count} methods, and may have {limit}");
     }
 }

@@ -438,23 +438,14 @@ fn doc_comments_begin_with_their_subject() {
     assert!(faults.is_empty(), "say what is meant:\n{}", faults.join("\n"));
 }
 
-/// Most users of the library administer nothing. The calls that version 0.5 had stay on `Client`, since
-/// released programs use them.
+/// Most users of the library administer nothing.
 #[test]
 fn client_gains_no_public_calls_for_administrators() {
-    const RELEASED_CALLS: usize = 84;
     let mut files = vec![];
     sources(&root().join("client/src/admin"), &mut files);
-
-    let mut calls = 0;
     for file in files {
-        let code = product_code(&file);
-        for rest in code.split("impl Client {").skip(1) {
-            let block = rest.split("\n}").next().unwrap();
-            calls += block.lines().filter(|line| line.starts_with("    pub ")).count();
-        }
+        assert!(!product_code(&file).contains("impl Client {"), "{}: use an `impl Admin`", file.display());
     }
-    assert_eq!(calls, RELEASED_CALLS, "new calls belong in an `impl Admin`; released ones stay on `Client`");
 }
 
 /// The path and the code of each file that is no test. The simulator and the drills are tests, too: they check

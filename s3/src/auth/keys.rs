@@ -32,7 +32,8 @@ struct KeyList {
 impl KeyList {
     async fn fetch(client: &Client) -> client::Result<KeyList> {
         let fetched_at = Instant::now();
-        let by_id = client.s3_keys().await?.into_iter().map(|key| (key.id.clone(), Arc::new(key))).collect();
+        let by_id =
+            client.admin().s3_keys().await?.into_iter().map(|key| (key.id.clone(), Arc::new(key))).collect();
         Ok(KeyList { by_id, fetched_at, fetch_error: None })
     }
 }

@@ -101,7 +101,7 @@ pub async fn delete(call: OpContext) -> Result<Answer> {
         _ => Error::from_mutation(error),
     };
     if let Some(key) = first.map(|item| item.key) {
-        if !key.ends_with('/') || !root.client().status().await?.has(Feature::Lifecycles) {
+        if !key.ends_with('/') || !root.client().admin().status().await?.has(Feature::Lifecycles) {
             return Err(not_empty(&format!("objects, such as {key:?}; delete them first")));
         }
         let contents = "objects; delete them first. If it lists none but directories, one has a symlink, \

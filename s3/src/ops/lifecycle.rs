@@ -43,7 +43,7 @@ pub async fn put(call: OpContext, body: &mut RawBody) -> Result<Answer> {
         }
     };
 
-    let status = call.bucket.client().status().await?;
+    let status = call.bucket.client().admin().status().await?;
     if !status.has(Feature::Lifecycles) {
         return Err(not_implemented("lifecycle rules until all masters are upgraded"));
     }

@@ -40,7 +40,7 @@ impl WrongParity {
         let Some(store) = self.corrupt_stores.first().copied() else {
             return Ok(RebuildStatus::NotRequested);
         };
-        match client.condemn(self.config.handle, self.config.epoch, store).await {
+        match client.admin().condemn(self.config.handle, self.config.epoch, store).await {
             Err(error) if error.code() == Some(Code::Busy) => Ok(RebuildStatus::Postponed),
             done => done.map(|()| RebuildStatus::Begun(store)),
         }
@@ -83,14 +83,15 @@ pub(super) async fn check_strips(
     throttle: &ReadThrottle,
 ) -> Result<ChunkVerdict, Error> {
     // Query all stores, because a store that has lost its strip does not know the chunk's length.
-    let views = config.members.iter().map(|store| Box::pin(client.replica(config, *store)));
+    let views = config.members.iter().map(|store| Box::pin(client.admin().replica(config, *store)));
     let (view, _) = select_ok(views).await?;
     let strip_bytes = strip_bytes(code, &view);
     let mut damaged = vec![];
     for at in (0..strip_bytes).step_by(PIECE_BYTES_MAX) {
         let len = (strip_bytes - at).min(PIECE_BYTES_MAX as u64);
         throttle.acquire(len * code.strips() as u64).await;
-        let reads = config.members.iter().map(|store| client.read_strip(config, *store, at, len as u32));
+        let reads =
+            config.members.iter().map(|store| client.admin().read_strip(config, *store, at, len as u32));
         let reads = join_all(reads).await;
         damaged = stores_where(config, |position| {
             reads[position].as_ref().is_err_and(|error| error.code() == Some(Code::Corrupt))

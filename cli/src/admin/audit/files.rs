@@ -51,7 +51,7 @@ impl<'a> FileWalk<'a> {
         let root = PathSortKey::of(root);
         let mut snapshots = vec![];
         if !root.is_in_snapshot {
-            for snapshot in client.snapshots().await? {
+            for snapshot in client.admin().snapshots().await? {
                 let of = PathSortKey::of(&snapshot.path);
                 let top = join(&join(&snapshot.path, SNAPSHOT_DIR), &snapshot.name);
                 if root.is_prefix_of(&of) {

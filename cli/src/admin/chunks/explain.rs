@@ -10,7 +10,7 @@ use common::{ChunkHandle, Code, StoreId};
 use serde_json::json;
 
 pub async fn run(client: &Client, handle: ChunkHandle, json: bool) -> anyhow::Result<()> {
-    let report = client.explain(handle).await.map_err(|error| match error.code() {
+    let report = client.admin().explain(handle).await.map_err(|error| match error.code() {
         Some(code @ Code::NoSuchChunk) => refusal(
             code,
             format!(
@@ -19,10 +19,10 @@ pub async fn run(client: &Client, handle: ChunkHandle, json: bool) -> anyhow::Re
         ),
         _ => error.into(),
     })?;
-    let stores = client.stores().await?;
+    let stores = client.admin().stores().await?;
     let mut views = vec![];
     for store in &report.config.members {
-        views.push((*store, client.replica(&report.config, *store).await));
+        views.push((*store, client.admin().replica(&report.config, *store).await));
     }
     let config = &report.config;
     let live = views.iter().filter(|(_, view)| view.is_ok()).count();

@@ -44,7 +44,7 @@ impl Subject {
 
     async fn set_drain(self, client: &Client, on: bool) -> client::Result<()> {
         match self {
-            Subject::Server(server) => client.drain(server, on).await,
+            Subject::Server(server) => client.admin().drain(server, on).await,
             Subject::Store(store) => client.admin().drain_store(store, on).await,
         }
     }
@@ -130,7 +130,7 @@ pub struct Drains(Vec<Drain>);
 impl Drains {
     pub async fn fetch(client: &Client) -> client::Result<Drains> {
         let mut all = vec![];
-        for item in client.drains().await? {
+        for item in client.admin().drains().await? {
             all.push(Drain {
                 subject: Subject::Server(item.server),
                 chunks: item.chunks,
@@ -173,7 +173,7 @@ pub async fn drain(
     let mut waiting = WaitProgress::new();
     loop {
         let drains = Drains::fetch(client).await?;
-        let stores = client.stores().await?;
+        let stores = client.admin().stores().await?;
         let mut meant: Vec<&Drain> =
             drains.0.iter().filter(|drain| subject.is_none_or(|subject| subject == drain.subject)).collect();
         if meant.is_empty() {
@@ -204,7 +204,7 @@ pub async fn drain(
 /// Ends a drain, and names the others that still cover its stores.
 async fn end_drain(client: &Client, subject: Subject, json: bool) -> anyhow::Result<()> {
     let Drains(before) = Drains::fetch(client).await?;
-    let stores = client.stores().await?;
+    let stores = client.admin().stores().await?;
     subject.set_drain(client, false).await?;
     if json {
         return Ok(());
@@ -244,7 +244,7 @@ async fn obstacle(
     let is_left = |id: StoreId| {
         stores.iter().any(|store| store.store == id && left.iter().any(|drain| drain.subject.covers(store)))
     };
-    let (repairs, _) = client.repairs().await?;
+    let (repairs, _) = client.admin().repairs().await?;
     let coded = CodedRepairs::fetch(client, &repairs).await?;
     if let Some(code) = coded.widest_code_on(is_left).filter(|code| code.strips() > others) {
         anyhow::bail!(
@@ -286,12 +286,12 @@ pub async fn forget(client: &Client, name: TypedName) -> anyhow::Result<()> {
     // changed nothing. The others stay removable, since a store that is down gets no chunks.
     let mut ordered = BTreeSet::new();
     for store in stores {
-        let loss = client.loss(store).await?;
+        let loss = client.admin().loss(store).await?;
         ordered.insert((!loss.up, loss.chunks == 0, store));
     }
 
     for (.., store) in ordered {
-        let done = client.forget_store(store).await;
+        let done = client.admin().forget_store(store).await;
         with_drain_advice(client, store, done).await?;
     }
     Ok(())
@@ -306,7 +306,7 @@ pub(super) async fn with_drain_advice(
 ) -> anyhow::Result<()> {
     let Err(error) = done else { return Ok(()) };
     if error.code() == Some(Code::StoreInUse)
-        && let Ok(stores) = client.stores().await
+        && let Ok(stores) = client.admin().stores().await
         && let Some(info) = stores.iter().find(|info| info.store == store && info.up)
         && let Ok(Drains(drains)) = Drains::fetch(client).await
         && let Some(drain) = drains.iter().find(|drain| drain.subject.covers(info))

@@ -49,14 +49,14 @@ pub fn down(dir: &Path) -> anyhow::Result<()> {
 async fn outage_warning(dir: &Path) -> Option<String> {
     let client = host::admin_client(dir)?;
     let own: Vec<u64> = host::master_configs(dir).iter().map(|config| config.id).collect();
-    let answers = client.statuses().await;
+    let answers = client.admin().statuses().await;
     if let Some(warning) = quorum_warning(&answers, &own) {
         return Some(warning);
     }
     if own.is_empty() || !common::no_leader::has_majority(&answers) {
         return None;
     }
-    let stores = tokio::time::timeout(STATUS_TIMEOUT, client.stores()).await.ok()?.ok()?;
+    let stores = tokio::time::timeout(STATUS_TIMEOUT, client.admin().stores()).await.ok()?.ok()?;
     let chunkservers = cluster::names(dir).ok()?.into_iter().filter(|name| name.starts_with("cs"));
     blocked_writes_warning(&stores, &chunkservers.flat_map(|name| host::store_ids(dir, &name)).collect())
 }

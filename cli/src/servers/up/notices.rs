@@ -66,7 +66,7 @@ pub async fn print_join_hint(dir: &Path, client: &Client) {
     if !is_closed || !has_external_address(dir) {
         return;
     }
-    let masters = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await;
+    let masters = tokio::time::timeout(STATUS_TIMEOUT, client.admin().status()).await;
     if !matches!(masters, Ok(Ok(status)) if status.masters.len() < DEFAULT_MASTERS as usize) {
         return;
     }
@@ -74,7 +74,7 @@ pub async fn print_join_hint(dir: &Path, client: &Client) {
         print_line(format_args!("  add a host: `cairn admin token --master` prints the token for it"));
         return;
     }
-    match client.make_join_token(true).await {
+    match client.admin().make_join_token(true).await {
         Ok(token) => print_line(format_args!("  add a host, within an hour: cairn up --join {token}")),
         Err(error) => eprint_line(format_args!("cairn: no join token could be made: {error}")),
     }
@@ -83,7 +83,7 @@ pub async fn print_join_hint(dir: &Path, client: &Client) {
 /// The state of the cluster in one line, if the leading master answers at once.
 pub async fn status_line(client: &Client) -> Option<String> {
     // A newly elected leader replies to `health` only after the stores' first heartbeats.
-    let asked = async { anyhow::Ok((client.status().await?, client.health().await?)) };
+    let asked = async { anyhow::Ok((client.admin().status().await?, client.admin().health().await?)) };
     let (s, health) = tokio::time::timeout(Duration::from_millis(500), asked).await.ok()?.ok()?;
     let fewest = health.replicas.iter().find(|c| c.live < c.want);
     let replicas = match (health.lacking(), fewest) {

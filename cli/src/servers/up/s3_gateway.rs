@@ -164,16 +164,16 @@ async fn prepare_files(dir: &Path, mut addr: SocketAddr, client: &Client) -> any
 
     if !is_accepted(&credential, client).await? {
         let role = Role::Gateway { root: FileId::ROOT, ms: None };
-        let (_, file) = client.admit(&unique_name("gateway"), role).await?;
+        let (_, file) = client.admin().admit(&unique_name("gateway"), role).await?;
         write_private(&credential, &toml::to_string(&file)?)?;
     }
     let earlier = KeyPair::read(&env).ok();
-    let keys = client.list_s3_keys(None).await?;
+    let keys = client.admin().list_s3_keys(None).await?;
     let pair = match earlier {
         Some(pair) if keys.iter().any(|key| key.id == pair.id) => pair,
         earlier => {
             let pair = KeyPair::random();
-            client.add_s3_key(unrestricted_key(unique_name("s3"), &pair)).await?;
+            client.admin().add_s3_key(unrestricted_key(unique_name("s3"), &pair)).await?;
             if earlier.is_some() {
                 let env = env.display();
                 eprint_line(format_args!("cairn: {env} has a new S3 key, since its last one is gone"));
@@ -196,18 +196,18 @@ async fn prepare_files(dir: &Path, mut addr: SocketAddr, client: &Client) -> any
 async fn is_accepted(credential: &Path, client: &Client) -> anyhow::Result<bool> {
     let Ok(file) = client::read_client_file(credential) else { return Ok(false) };
     let Ok(Some(own)) = Credential::of(&file) else { return Ok(false) };
-    let members = client.members().await?;
+    let members = client.admin().members().await?;
     let Some(member) = members.iter().find(|member| Some(member.key) == own.key()) else { return Ok(false) };
     if !member.is_outdated || !matches!(member.who, Principal::Client(_)) {
         return Ok(true);
     }
     // Until the rotation ends, the old certificate is valid, and the gateway renews it. A test connection
     // would be unreliable: masters that have just started briefly accept a retired certificate authority.
-    let trusted = client.trusted_authorities().await?;
+    let trusted = client.admin().trusted_authorities().await?;
     if own.signer().is_some_and(|signer| trusted.contains(&signer)) {
         return Ok(true);
     }
-    client.remove_member(member.who).await?;
+    client.admin().remove_member(member.who).await?;
     Ok(false)
 }
 

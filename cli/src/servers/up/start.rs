@@ -71,7 +71,7 @@ pub async fn set_up_new_cluster(
 ) -> anyhow::Result<Option<u8>> {
     let few = reduced_replication(cluster.dir())?.filter(|_| !others_join);
     if few.is_some() {
-        client.set_policy(b"/", Policy { replication: few, ..Policy::default() }).await?;
+        client.admin().set_policy(b"/", Policy { replication: few, ..Policy::default() }).await?;
     }
     let Owner { uid, gid } = process_owner()?;
     client.change(b"/".into(), Changes { uid: Some(uid), gid: Some(gid), ..Changes::default() }).await?;
@@ -94,11 +94,11 @@ pub async fn accept_size(cluster: &Cluster, client: &Client, args: &Up) -> anyho
     if !is_small || args.masters.is_none() && args.chunkservers.is_none() {
         return Ok(());
     }
-    let status = client.status().await?;
-    let stores = client.stores().await?;
+    let status = client.admin().status().await?;
+    let stores = client.admin().stores().await?;
     let servers: BTreeSet<_> = stores.iter().filter(|store| store.up).map(|store| store.server).collect();
     if (status.masters.len(), servers.len()) == (masters, chunkservers) {
-        client.accept_size(true).await?;
+        client.admin().accept_size(true).await?;
     }
     Ok(())
 }

@@ -92,7 +92,7 @@ async fn wait_for_quorum_loss(
         }
         let is_alone = client.masters().iter().all(|addr| own.iter().any(|config| config.listen == *addr));
         let is_hopeless = (is_alone && gone.len() == own.len()) || {
-            let answers = client.statuses().await;
+            let answers = client.admin().statuses().await;
             let may_come =
                 |id: u64| answers.contains_key(&id) || !gone.contains(&id) && !missing.contains(&id);
             latest(&answers)
@@ -145,7 +145,7 @@ impl NewServers {
             }
             ensure!(!cluster.processes.is_empty(), "no server runs");
             let status = match client.as_ref().filter(|_| self.0.iter().any(|name| name.starts_with('m'))) {
-                Some(client) => latest(&client.statuses().await).cloned(),
+                Some(client) => latest(&client.admin().statuses().await).cloned(),
                 None => None,
             };
             self.0.retain(|name| {

@@ -33,7 +33,7 @@ fn trees_of_strange_names_come_back_as_they_went() {
     assert_eq!(tree(&from), tree(&to));
     // All chunks have three replicas on three racks.
     until("replicas are missing, or share a rack", || {
-        let health = c.runtime.block_on(c.client.health()).unwrap();
+        let health = c.runtime.block_on(c.client.admin().health()).unwrap();
         health.lacking() + health.crowded == 0
     });
     let shown = c.ok(&["--json", "admin", "chunks", "/t/größe-☃"]);

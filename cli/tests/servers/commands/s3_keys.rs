@@ -64,7 +64,7 @@ fn client_of(c: &TestCluster, name: &str) -> Client {
 }
 
 fn names(c: &TestCluster, client: &Client) -> Result<Vec<String>, Option<Code>> {
-    let keys = c.runtime.block_on(client.s3_keys()).map_err(|error| error.code())?;
+    let keys = c.runtime.block_on(client.admin().s3_keys()).map_err(|error| error.code())?;
     Ok(keys.into_iter().map(|key| key.name).collect())
 }
 
@@ -106,7 +106,7 @@ fn only_gateways_get_s3_keys_and_only_those_within_their_directory() {
     let env = dir.join("in.env");
     let id = variable(&env, "AWS_ACCESS_KEY_ID");
     let secret = variable(&env, "AWS_SECRET_ACCESS_KEY");
-    let got = c.runtime.block_on(part.s3_keys()).unwrap();
+    let got = c.runtime.block_on(part.admin().s3_keys()).unwrap();
     let got: Vec<_> = got.iter().map(|key| (&key.id, &key.secret.0[..], key.write)).collect();
     assert_eq!((got, mode(&env)), (vec![(&id, secret.as_bytes(), false)], 0o600));
     for other in ["ordinary", "reader", "limited", "cluster"] {
@@ -138,21 +138,21 @@ fn only_gateways_get_s3_keys_and_only_those_within_their_directory() {
     assert!(refused(&c, "admin client add in --s3 --path /objects").contains("in.env: the file exists"));
     assert!(refused(&c, "admin client add in --s3 --path / --from part.toml").contains("AWS_ACCESS_KEY_ID"));
     admin(&c, "admin client add in --s3 --path /objects --from in.env");
-    assert_eq!(c.runtime.block_on(part.s3_keys()).unwrap()[0].secret.0, secret.as_bytes());
+    assert_eq!(c.runtime.block_on(part.admin().s3_keys()).unwrap()[0].secret.0, secret.as_bytes());
 
     assert!(admin(&c, "admin client remove part").ends_with("its machine: in\n"));
     assert_eq!(names(&c, &part), Err(Some(Code::CredentialRemoved)));
     assert_eq!(admin(&c, "admin client remove ordinary"), "ordinary was removed\n");
 
-    c.runtime.block_on(c.client.add_s3_key(new_key("brief".into(), Some(1)))).unwrap();
+    c.runtime.block_on(c.client.admin().add_s3_key(new_key("brief".into(), Some(1)))).unwrap();
     until("the masters keep an expired S3 key", || !admin(&c, "admin client list").contains("brief"));
     assert_eq!(names(&c, &whole).unwrap(), ["out", "all", "in"]);
 
     let adds = futures::stream::iter(0..S3_KEY_PAGE_MAX)
-        .map(|n| c.client.add_s3_key(new_key(format!("k{n}"), None)));
+        .map(|n| c.client.admin().add_s3_key(new_key(format!("k{n}"), None)));
     c.runtime.block_on(adds.buffer_unordered(32).try_collect::<Vec<_>>()).unwrap();
     assert_eq!(names(&c, &whole).unwrap().len(), S3_KEY_PAGE_MAX + 3, "they are on two pages");
-    assert_eq!(c.runtime.block_on(c.client.list_s3_keys(None)).unwrap().len(), S3_KEY_PAGE_MAX + 3);
+    assert_eq!(c.runtime.block_on(c.client.admin().list_s3_keys(None)).unwrap().len(), S3_KEY_PAGE_MAX + 3);
 }
 
 #[test]

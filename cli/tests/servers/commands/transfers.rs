@@ -237,7 +237,7 @@ fn what_fails_leaves_nothing(c: &TestCluster, dir: &Path) {
     c.refused(dir, &["cp", "/big", "/q/"], "/q has room for 2.0 MiB, and /big needs 5.0 MiB");
 
     // A program that does not ask before.
-    let chunks = || c.runtime.block_on(c.client.status()).unwrap().chunks;
+    let chunks = || c.runtime.block_on(c.client.admin().status()).unwrap().chunks;
     let before = chunks();
     let refused = c.runtime.block_on(async {
         let mut file = c.client.put(b"/q/big");

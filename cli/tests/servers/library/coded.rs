@@ -51,7 +51,7 @@ fn coded_files_are_changed_copied_and_deleted_like_others() {
         client.write_at(truncated, 0, b"new").await.unwrap();
         has(truncated, &[b"new", &data[3..MIB + 5], &vec![0; MIB - 5]].concat()).await;
 
-        client.take_snapshot(b"/archive/snapshot", b"s").await.unwrap();
+        client.admin().take_snapshot(b"/archive/snapshot", b"s").await.unwrap();
         client.write_at(in_snapshot, 0, b"new").await.unwrap();
         let written = [b"new", &data[3..]].concat();
         has(in_snapshot, &written).await;
@@ -67,7 +67,7 @@ fn coded_files_are_changed_copied_and_deleted_like_others() {
         code(client, "/archive/overwritten").await;
         has(overwritten, &changed).await;
 
-        client.delete_snapshot(b"/archive/snapshot", b"s").await.unwrap();
+        client.admin().delete_snapshot(b"/archive/snapshot", b"s").await.unwrap();
         for path in ["/archive", "/copy", "/undeleted"] {
             client.unlink(path.as_bytes(), true).await.unwrap();
         }

@@ -72,7 +72,11 @@ fn objects_are_files_and_failures_stay_with_their_path() {
         let deleted: Vec<_> = store.delete_stream(stream::iter(paths).map(Ok).boxed()).collect().await;
         assert!(matches!(&deleted[..], [Err(Error::Generic { .. }), Ok(path)] if *path == b), "{deleted:?}");
 
-        c.client.set_quota(&c.path("data"), Quota { bytes: Some(0), ..Default::default() }).await.unwrap();
+        c.client
+            .admin()
+            .set_quota(&c.path("data"), Quota { bytes: Some(0), ..Default::default() })
+            .await
+            .unwrap();
         let mut upload = store.put_multipart(&b).await.unwrap();
         drop(upload.put_part(data.into()));
         let failed = upload.complete().await.unwrap_err();

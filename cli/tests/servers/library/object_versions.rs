@@ -73,7 +73,7 @@ fn a_client_that_may_only_read_one_directory_lists_whole_lengths() {
     c.runtime.block_on(async {
         c.client.create(b"/b/k", true).await.unwrap();
         write_and_die(&c.client, b"/b/k", 0, b"abc").await;
-        c.client.take_snapshot(b"/b", b"s").await.unwrap();
+        c.client.admin().take_snapshot(b"/b", b"s").await.unwrap();
         let reader = Client::connect(Config::of_file(&file).unwrap()).await.unwrap();
         for path in ["/b", "/b/.snapshot/s"] {
             assert_eq!(list(&reader.bucket(path.as_bytes())).await[0].info.version.length, 3, "{path}");
@@ -122,7 +122,11 @@ fn metadata_that_is_set_after_the_last_write_stays() {
 }
 
 async fn limit_bytes(client: &Client, directory: &[u8], bytes: u64) {
-    client.set_quota(directory, client::Quota { bytes: Some(bytes), ..Default::default() }).await.unwrap();
+    client
+        .admin()
+        .set_quota(directory, client::Quota { bytes: Some(bytes), ..Default::default() })
+        .await
+        .unwrap();
 }
 
 #[test]
@@ -202,16 +206,16 @@ fn listings_do_not_cost_a_write_its_time() {
         let path = c.path("k");
         c.client.create(&path, true).await.unwrap();
         write_and_die(&c.client, &path, 0, b"old").await;
-        c.client.take_snapshot(&c.path(""), b"s").await.unwrap();
+        c.client.admin().take_snapshot(&c.path(""), b"s").await.unwrap();
         let mut appender = c.client.appender(&path).await.unwrap();
         for listed in [".snapshot/s", ""] {
             c.client.set_attr(&path, None, Some(7)).await.unwrap();
             appender.append(b"more").await.unwrap();
             c.client.list_exact(&c.path(listed)).await.unwrap();
-            c.client.send_reports().await.unwrap();
+            c.client.write_reports().send().await.unwrap();
             assert_ne!(c.client.lookup(&path).await.unwrap().mtime_ns, 7, "{listed:?}");
         }
-        c.client.delete_snapshot(&c.path(""), b"s").await.unwrap();
+        c.client.admin().delete_snapshot(&c.path(""), b"s").await.unwrap();
     });
 }
 

@@ -68,7 +68,7 @@ async fn parts_become_an_object_with_and_without_a_snapshot(client: &Client, buc
         put(&parts, "1", &data[0]).await;
         put(&parts, "2", &data[1]).await;
         if upload == "copied" {
-            client.take_snapshot(b"/b", b"s").await.unwrap();
+            client.admin().take_snapshot(b"/b", b"s").await.unwrap();
         }
         let used = list(&parts).await;
         bucket.put_parts(upload.as_bytes(), upload, (&used, vec![]), Put::default()).await.unwrap();

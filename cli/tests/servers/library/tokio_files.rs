@@ -59,7 +59,11 @@ fn errors_of_writes_are_reported_by_shutdown_and_flush() {
     let c = SharedClient::new();
     c.runtime.block_on(async {
         c.client.mkdir(&c.path("small"), false, 0o755).await.unwrap();
-        c.client.set_quota(&c.path("small"), Quota { bytes: Some(0), ..Default::default() }).await.unwrap();
+        c.client
+            .admin()
+            .set_quota(&c.path("small"), Quota { bytes: Some(0), ..Default::default() })
+            .await
+            .unwrap();
         let mut file = File::create(&c.client, c.path("small/f")).await.unwrap();
         // It is taken before anything is sent.
         file.write_all(b"too much").await.unwrap();

@@ -9,7 +9,7 @@ use crate::support::wait::until;
 fn start() -> SharedClient {
     let c = SharedClient::new();
     let policy = client::Policy { chunk_bytes: Some(1 << 20), ..Default::default() };
-    c.runtime.block_on(c.client.set_policy(&c.path(""), policy)).unwrap();
+    c.runtime.block_on(c.client.admin().set_policy(&c.path(""), policy)).unwrap();
     c
 }
 
@@ -55,7 +55,7 @@ fn writes_to_an_open_file_respect_truncations_by_others() {
             file.write(0, &all[..length]).await?;
             file.sync().await?;
             if has_snapshot {
-                c.client.take_snapshot(&c.path(""), b"s").await?;
+                c.client.admin().take_snapshot(&c.path(""), b"s").await?;
             }
             other.truncate(&c.path("f"), cut).await?;
             if rest > 0 {
@@ -76,7 +76,7 @@ fn writes_to_an_open_file_respect_truncations_by_others() {
                 let kept = c.client.open(&c.path(".snapshot/s/f")).await?;
                 let kept = kept.read_at(0, kept.len()).await?;
                 assert!(kept == all[..length], "{what}: the snapshot has {} bytes", kept.len());
-                c.client.delete_snapshot(&c.path(""), b"s").await?;
+                c.client.admin().delete_snapshot(&c.path(""), b"s").await?;
             }
             c.client.unlink(&c.path("f"), false).await?;
         }

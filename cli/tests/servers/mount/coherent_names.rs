@@ -224,13 +224,13 @@ fn a_snapshot_that_was_deleted_and_taken_again_can_be_read_at_once() {
     fs::create_dir(two.a("d")).unwrap();
     for n in 0..10 {
         fs::write(two.a("d/f"), n.to_string()).unwrap();
-        two.a.runtime.block_on(two.a.client.take_snapshot(&two.a.path("d"), b"s")).unwrap();
+        two.a.runtime.block_on(two.a.client.admin().take_snapshot(&two.a.path("d"), b"s")).unwrap();
         let read = || {
             names(&there).and_then(|_| fs::read_to_string(there.join("f"))).map_err(|error| error.to_string())
         };
         cases.check("snapshot", read(), Ok(n.to_string()));
         let _ = read();
-        two.a.runtime.block_on(two.a.client.delete_snapshot(&two.a.path("d"), b"s")).unwrap();
+        two.a.runtime.block_on(two.a.client.admin().delete_snapshot(&two.a.path("d"), b"s")).unwrap();
     }
     cases.end();
 }

@@ -17,7 +17,7 @@ fn copies_at_any_offset_have_the_right_data() {
     }
     let mut m = MountedDirectory::new(&[]);
     let policy = Policy { chunk_bytes: Some(MIB as u64), ..Default::default() };
-    m.runtime.block_on(m.client.set_policy(&m.path(""), policy)).unwrap();
+    m.runtime.block_on(m.client.admin().set_policy(&m.path(""), policy)).unwrap();
     let seed = rand::random();
     println!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);

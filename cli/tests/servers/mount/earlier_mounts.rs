@@ -51,7 +51,7 @@ impl EarlierMount<'_> {
     fn overwrite(&self, chunk: &ChunkInfo, data: &'static [u8]) {
         let config = &chunk.config;
         let runtime = &self.beside.runtime;
-        let stores = runtime.block_on(self.beside.client.stores()).unwrap();
+        let stores = runtime.block_on(self.beside.client.admin().stores()).unwrap();
         let primary = stores.iter().find(|info| info.store == config.primary).unwrap();
         let addr = primary.addr.to_string();
         let expected = Expected::Server(primary.server);

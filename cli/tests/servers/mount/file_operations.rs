@@ -271,7 +271,7 @@ fn the_next_sync_reports_the_error_of_an_accepted_write() {
     file.write_all_at(&[1; 4096], 0).unwrap();
     file.sync_all().unwrap();
     let none = Quota { bytes: Some(0), ..Default::default() };
-    m.runtime.block_on(m.client.set_quota(&m.path("q"), none)).unwrap();
+    m.runtime.block_on(m.client.admin().set_quota(&m.path("q"), none)).unwrap();
     // The mount accepts these bytes. They are beyond the first chunk, and need another one, which the quota
     // forbids.
     file.write_all_at(&[2; 4096], 1 << 30).unwrap();

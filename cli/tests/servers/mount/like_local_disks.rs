@@ -96,7 +96,7 @@ fn a_hard_link_does_not_pass_a_quota() {
         for name in ["ann", "bob"] {
             fs::create_dir(m.at(name)).unwrap();
             let quota = client::Quota { entries: None, bytes: Some(1 << 20) };
-            m.runtime.block_on(m.client.set_quota(&m.path(name), quota)).unwrap();
+            m.runtime.block_on(m.client.admin().set_quota(&m.path(name), quota)).unwrap();
         }
         let link =
             |from, to| fs::hard_link(m.at(from), m.at(to)).err().and_then(|error| error.raw_os_error());
@@ -104,7 +104,7 @@ fn a_hard_link_does_not_pass_a_quota() {
             fs::write(m.at(name), vec![7; 600_000]).unwrap();
         }
         // Quotas count a file's length when the mount has reported it.
-        let counted = || m.runtime.block_on(m.client.usage(&m.path(""))).unwrap().bytes;
+        let counted = || m.runtime.block_on(m.client.admin().usage(&m.path(""))).unwrap().bytes;
         until("the masters do not learn the lengths", || counted() == 1_200_000);
         assert_eq!((link("1", "ann/1"), link("2", "ann/2")), (None, Some(libc::EDQUOT)));
         assert_eq!(link("1", "bob/1"), Some(libc::EXDEV));

@@ -220,7 +220,7 @@ fn a_file_that_was_appended_to_can_be_written_anew_under_a_used_up_quota() {
         appender(&m.at("d/f")).write_all(b"second").unwrap();
         File::create(m.at("d/large")).unwrap().set_len(3 << 20).unwrap();
         let quota = client::Quota { bytes: Some(1 << 20), ..Default::default() };
-        m.runtime.block_on(m.client.set_quota(&m.path("d"), quota)).unwrap();
+        m.runtime.block_on(m.client.admin().set_quota(&m.path("d"), quota)).unwrap();
         fs::write(m.at("d/f"), "new").unwrap();
         assert_eq!(m.runtime.block_on(m.client.read(&m.path("d/f"))).unwrap(), b"new", "{args:?}");
     }

@@ -51,7 +51,7 @@ fn a_failed_write_keeps_what_others_have_appended() {
     let other = m.again("other", &[]);
     fs::create_dir(m.at("d")).unwrap();
     let quota = client::Quota { bytes: Some(4 << 20), ..Default::default() };
-    m.runtime.block_on(m.client.set_quota(&m.path("d"), quota)).unwrap();
+    m.runtime.block_on(m.client.admin().set_quota(&m.path("d"), quota)).unwrap();
     fs::write(m.at("d/f"), [b'-'; 4096]).unwrap();
     let flags = (OFlags::DIRECT | OFlags::SYNC).bits() as i32;
     let file = OpenOptions::new().write(true).custom_flags(flags).open(m.at("d/f")).unwrap();
@@ -169,7 +169,7 @@ fn a_truncation_under_a_used_up_quota_keeps_what_others_write_later() {
     let other = m.again("other", &[]);
     let limit = |bytes| {
         let quota = client::Quota { bytes: Some(bytes), ..Default::default() };
-        m.runtime.block_on(m.client.set_quota(&m.path("d"), quota)).unwrap();
+        m.runtime.block_on(m.client.admin().set_quota(&m.path("d"), quota)).unwrap();
     };
     fs::create_dir(m.at("d")).unwrap();
     File::create(m.at("d/large")).unwrap().set_len(3 << 20).unwrap();

@@ -18,7 +18,7 @@ fn each_way_to_write_to_a_file_of_a_snapshot_is_refused() {
     m.runtime.block_on(async {
         // The chunk of an appender stays open, so a write behind its end needs no master.
         client.appender(&m.path("d/log")).await.unwrap().append(b"one").await.unwrap();
-        client.take_snapshot(&m.path("d"), b"monday").await.unwrap();
+        client.admin().take_snapshot(&m.path("d"), b"monday").await.unwrap();
     });
 
     for (appends, truncates) in [(false, false), (true, false), (false, true)] {
@@ -48,6 +48,6 @@ fn each_way_to_write_to_a_file_of_a_snapshot_is_refused() {
         file.sync().await.unwrap();
         assert_eq!(client.read(m.path("d/log")).await.unwrap(), b"one");
         assert_eq!(client.read(&kept).await.unwrap(), b"one");
-        client.delete_snapshot(&m.path("d"), b"monday").await.unwrap();
+        client.admin().delete_snapshot(&m.path("d"), b"monday").await.unwrap();
     });
 }

@@ -18,7 +18,7 @@ fn statfs_and_fallocate_answer_for_the_directory_that_is_asked() {
         let m = MountedDirectory::new(args);
         fs::create_dir(m.at("q")).unwrap();
         m.runtime
-            .block_on(m.client.set_quota(&m.path("q"), Quota { bytes: Some(LIMIT), entries: None }))
+            .block_on(m.client.admin().set_quota(&m.path("q"), Quota { bytes: Some(LIMIT), entries: None }))
             .unwrap();
         fs::create_dir(m.at("q/new")).unwrap();
         let [limited, deleted, other] =

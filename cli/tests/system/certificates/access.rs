@@ -241,10 +241,10 @@ fn each_port_serves_only_those_who_may_use_it() {
     let client = runtime.block_on(servers.wait_until_healthy()).unwrap();
     for (name, write) in [("reader", false), ("writer", true)] {
         let rights = Rights { root: FileId::ROOT, write, admin: false };
-        let admitted = runtime.block_on(client.admit(name, Role::Client { rights, ms: None }));
+        let admitted = runtime.block_on(client.admin().admit(name, Role::Client { rights, ms: None }));
         members.insert(name, Member::of(&admitted.unwrap().1, Caller::Client));
     }
-    let stores = runtime.block_on(client.stores()).unwrap();
+    let stores = runtime.block_on(client.admin().stores()).unwrap();
     ports.store = stores.iter().find(|store| store.store == StoreId(1)).unwrap().addr.to_string();
 
     let mut lines = EXPECTED.trim_matches('\n').lines();

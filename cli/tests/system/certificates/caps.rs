@@ -167,7 +167,7 @@ fn a_drain_keeps_to_the_cap_of_background_work() {
     let server = c.runtime.block_on(async {
         c.client.write(b"/f", &seeded(12 * MIB, 1)).await.unwrap();
         let layout = c.client.layout(c.client.lookup(b"/f").await.unwrap().file).await.unwrap();
-        let stores = c.client.stores().await.unwrap();
+        let stores = c.client.admin().stores().await.unwrap();
         stores.iter().find(|info| info.store == layout.chunks()[0].config.primary).unwrap().server
     });
     admin(&c, "background --bytes 2MB");

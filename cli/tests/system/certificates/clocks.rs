@@ -74,7 +74,7 @@ fn wrong_clocks_lock_out_no_member() {
         let leader = leader_of(&c.runtime, &c.client);
         c.cluster.kill(&format!("m{leader}")).unwrap();
         until("no other master leads", || {
-            let status = c.runtime.block_on(c.client.status());
+            let status = c.runtime.block_on(c.client.admin().status());
             status.is_ok_and(|status| status.leader.is_some_and(|now| now != leader))
         });
         c.cluster.start(&format!("m{leader}")).unwrap();

@@ -148,7 +148,7 @@ fn a_client_finds_its_new_credential_file_when_a_server_refuses_it() {
         let client = connect(name);
         let mut appender = c.runtime.block_on(client.appender(b"/log")).unwrap();
         c.runtime.block_on(appender.append(b"open ")).unwrap();
-        c.runtime.block_on(client.send_reports()).unwrap();
+        c.runtime.block_on(client.write_reports().send()).unwrap();
         appender
     });
     let mut unconnected = c.runtime.block_on(connect("given.toml").appender(b"/log")).unwrap();

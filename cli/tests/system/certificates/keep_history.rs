@@ -77,7 +77,7 @@ fn a_client_that_keeps_history_works_and_destroys_neither_snapshots_nor_trash() 
     let path = home.path().join("laptop.toml");
     let config = Config::of_file(&client::read_client_file(&path).unwrap()).unwrap();
     let laptop = m.runtime.block_on(connect(Config { credential_file: Some(path), ..config }));
-    m.runtime.block_on(laptop.renew_now()).unwrap();
+    m.runtime.block_on(laptop.admin().renew_now()).unwrap();
     assert_ne!(fs::read_to_string(home.path().join("laptop.toml")).unwrap(), before);
     is_limited();
 

@@ -123,7 +123,9 @@ fn a_limited_client_works_within_its_directory_and_reaches_nothing_else() {
     assert!(said.contains("the credential file does not allow this"), "{said}");
 
     // A store that has stalled may have left the chunk.
-    until("the chunks lack replicas", || m.runtime.block_on(m.client.health()).unwrap().lacking() == 0);
+    until("the chunks lack replicas", || {
+        m.runtime.block_on(m.client.admin().health()).unwrap().lacking() == 0
+    });
     only_capabilities_open_chunks(&m, &build, &reader);
     new_secrets_interrupt_no_reader(&m, &build, &long);
     fs::write(at("dir/last"), "after the new secrets").unwrap();
@@ -143,7 +145,7 @@ fn only_capabilities_open_chunks(m: &MountedCluster, build: &ClientFile, reader:
         let given = capabilities(build, "/build/dir/renamed").await;
         let to_read = capabilities(reader, "/build/dir/renamed").await;
         assert!(given.iter().all(|(handle, ..)| *handle == own.handle));
-        for info in m.client.stores().await.unwrap() {
+        for info in m.client.admin().stores().await.unwrap() {
             let addr = info.addr.to_string();
             let expected = Expected::Server(info.server);
             let dial = async |file| Conn::dial_as(&addr, &introduction(file), expected, LIMIT).await.unwrap();
@@ -200,14 +202,14 @@ fn new_secrets_interrupt_no_reader(m: &MountedCluster, file: &ClientFile, conten
         };
         let old = capabilities(file, PATH).await;
         let mut stores = vec![];
-        for info in m.client.stores().await.unwrap() {
+        for info in m.client.admin().stores().await.unwrap() {
             let expected = Expected::Server(info.server);
             let conn =
                 Conn::dial_as(&info.addr.to_string(), &introduction(file), expected, LIMIT).await.unwrap();
             let (.., old) = old.iter().find(|(_, store, _)| *store == info.store).unwrap();
             stores.push((conn, *old));
         }
-        m.client.rotate_authority().await.unwrap();
+        m.client.admin().rotate_authority().await.unwrap();
         let began = Instant::now();
         let mut at = 0;
         let mut is_old = false;

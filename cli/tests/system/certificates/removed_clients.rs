@@ -17,7 +17,7 @@ fn a_removed_client_reads_no_more_and_others_notice_nothing() {
         c.client.create_with(b"/file", &content).await.unwrap();
         let connect = async |name: &str| {
             let rights = Rights { root: FileId::ROOT, write: false, admin: false };
-            let (who, file) = c.client.admit(name, Role::Client { rights, ms: None }).await.unwrap();
+            let (who, file) = c.client.admin().admit(name, Role::Client { rights, ms: None }).await.unwrap();
             // A client on the host of a store may go on reading the files that it has open.
             let config = Config {
                 reads_here: false,
@@ -44,7 +44,7 @@ fn a_removed_client_reads_no_more_and_others_notice_nothing() {
             for at in 0..3 {
                 removed.read_at((at * PIECE) as u64, PIECE as u64).await.unwrap();
             }
-            c.client.remove_member(who).await.unwrap();
+            c.client.admin().remove_member(who).await.unwrap();
             // When this has returned, no server serves the client.
             let late = removed.read_at(0, PIECE as u64).await;
             is_over.store(true, Ordering::Relaxed);

@@ -53,7 +53,7 @@ impl Forger {
 
     /// Connects to all ports with each certificate.
     fn dial(&self, c: &TestCluster) -> Vec<Result<Conn, NetError>> {
-        let stores = c.runtime.block_on(c.client.stores()).unwrap();
+        let stores = c.runtime.block_on(c.client.admin().stores()).unwrap();
         let mut ports = vec![(c.cluster.client_file().unwrap().masters[0].clone(), Expected::Master)];
         ports.extend(stores.iter().map(|store| (store.addr.to_string(), Expected::Server(store.server))));
         let mut conns = vec![];
@@ -213,7 +213,7 @@ fn a_master_that_dies_just_before_the_end_of_a_rotation_comes_back() {
     let all = ["m1", "m2", "m3"];
     until("all masters trust both authorities", || all.iter().all(|name| authorities(&c, name) == 2));
     until("all masters have new keys", || {
-        let members = c.runtime.block_on(c.client.members()).unwrap();
+        let members = c.runtime.block_on(c.client.admin().members()).unwrap();
         !members.iter().any(|member| matches!(member.who, Principal::Master(_)) && member.is_outdated)
     });
     let MasterReply::Access(AccessReply::Certificate { der, authorities: trusted, .. }) =

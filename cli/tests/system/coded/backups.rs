@@ -67,7 +67,7 @@ fn recover_from_backup(taken: Taken) {
     c.runtime.block_on(erasure::encode_now(&c.client, b"/archive")).unwrap();
     paused.iter().for_each(|pid| signal(*pid, "STOP").unwrap());
     if taken == Taken::During {
-        until("no job begins", || c.runtime.block_on(c.client.erasure(b"/")).unwrap().jobs > 0);
+        until("no job begins", || c.runtime.block_on(c.client.admin().erasure(b"/")).unwrap().jobs > 0);
     }
     back_up_if(&c, Taken::During);
     paused.iter().for_each(|pid| signal(*pid, "CONT").unwrap());
@@ -77,7 +77,7 @@ fn recover_from_backup(taken: Taken) {
     }
     back_up_if(&c, Taken::After);
     c.runtime.block_on(async {
-        c.client.set_erasure(b"/archive", None).await.unwrap();
+        c.client.admin().set_erasure(b"/archive", None).await.unwrap();
         c.client.write_at(b"/archive/changed", 9, b"new").await.unwrap();
     });
     changed[9..12].copy_from_slice(b"new");

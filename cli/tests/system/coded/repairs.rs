@@ -37,7 +37,7 @@ fn strips_leave_a_drained_server_and_are_rebuilt_for_a_lost_one() {
     let chunks = c.runtime.block_on(erasure::chunks(&c.client, b"/archive/f")).unwrap();
     let has_left = |config: &ChunkConfig| config.code().is_some() && !config.members.contains(&drained);
     assert!(chunks.iter().all(has_left), "{chunks:?}");
-    c.runtime.block_on(c.client.drain(common::ServerId(number.parse().unwrap()), false)).unwrap();
+    c.runtime.block_on(c.client.admin().drain(common::ServerId(number.parse().unwrap()), false)).unwrap();
 
     c.cluster.kill(&c.cluster.server_of(lost).unwrap()).unwrap();
     c.runtime.block_on(async {
@@ -75,10 +75,10 @@ fn wait_until_intact(c: &TestCluster) {
 /// too.
 fn wait_for_rebuild(c: &TestCluster, damaged: &ChunkConfig) {
     within(HANG, || {
-        let now = c.runtime.block_on(c.client.config(damaged.handle)).unwrap();
-        let problems = c.runtime.block_on(c.client.health_report()).unwrap().problems;
-        let repairs = c.runtime.block_on(c.client.repairs()).unwrap();
-        let jobs = c.runtime.block_on(c.client.erasure(b"/")).unwrap().jobs;
+        let now = c.runtime.block_on(c.client.admin().config(damaged.handle)).unwrap();
+        let problems = c.runtime.block_on(c.client.admin().health_report()).unwrap().problems;
+        let repairs = c.runtime.block_on(c.client.admin().repairs()).unwrap();
+        let jobs = c.runtime.block_on(c.client.admin().erasure(b"/")).unwrap().jobs;
         let is_known = problems.iter().any(|problem| problem.code == "CORRUPTION");
         let has_ended = now.epoch > damaged.epoch && repairs.1 + jobs == 0;
         ensure(is_known && has_ended, || format!("{now:?} {problems:?} {repairs:?}, {jobs} jobs"))
@@ -136,7 +136,7 @@ fn three_strips_that_are_damaged_in_neighbouring_blocks_are_read_and_rebuilt() {
     assert!(c.ok(&["cat", "/archive/f"]) == data);
     // Each rebuild takes two epochs.
     until("the strips are not rebuilt", || {
-        c.runtime.block_on(c.client.config(config.handle)).unwrap().epoch.0 >= config.epoch.0 + 6
+        c.runtime.block_on(c.client.admin().config(config.handle)).unwrap().epoch.0 >= config.epoch.0 + 6
     });
     // A late report of damage can have one strip rebuilt twice, while another one still waits.
     wait_until_intact(&c);
@@ -153,11 +153,11 @@ fn the_balance_moves_strips_away_from_a_full_store() {
     let data = seeded(2 * MIB, 4);
     let full = c.runtime.block_on(async {
         let full = archive_with(&c.client, &data).await[0].members[0];
-        let stores = c.client.stores().await.unwrap();
+        let stores = c.client.admin().stores().await.unwrap();
         let label = stores.into_iter().find(|info| info.store == full).map(|info| info.rack);
         c.client.mkdir(b"/ballast", false, 0o755).await.unwrap();
         let policy = client::Policy { replication: Some(1), label, ..client::Policy::default() };
-        c.client.set_policy(b"/ballast", policy).await.unwrap();
+        c.client.admin().set_policy(b"/ballast", policy).await.unwrap();
         let mut ballast = c.client.put(b"/ballast/f");
         for _ in 0..260 {
             ballast.write(&data).await.unwrap();
@@ -175,7 +175,7 @@ fn the_balance_moves_strips_away_from_a_full_store() {
 fn with_lost_block(data: &[u8]) -> TestCluster {
     let mut c = TestCluster::start_by(&cairn(), erasure::spec(1));
     let config = c.runtime.block_on(archive_with(&c.client, data)).remove(0);
-    c.runtime.block_on(c.client.set_erasure(b"/archive", None)).unwrap();
+    c.runtime.block_on(c.client.admin().set_erasure(b"/archive", None)).unwrap();
     let servers = erasure::servers(&c.cluster, &config).unwrap();
     servers[1..3].iter().for_each(|name| c.cluster.kill(name).unwrap());
     damage_block(&c.cluster.dir().join(&servers[0]), &data[..BLOCK_BYTES]);
@@ -191,13 +191,17 @@ fn check_replicas_around_lost_blocks(c: &TestCluster, data: &[u8]) {
     let has_replicas = |config: &ChunkConfig| config.code().is_none();
     let chunks = c.runtime.block_on(erasure::wait_for_chunks(&c.client, b"/archive/f", has_replicas));
     c.runtime.block_on(erasure::wait_until_settled(&c.client)).unwrap();
-    let config = c.runtime.block_on(c.client.config(chunks.unwrap()[0].handle)).unwrap();
+    let config = c.runtime.block_on(c.client.admin().config(chunks.unwrap()[0].handle)).unwrap();
     assert_eq!(config.members.len(), 3);
     for store in &config.members {
         for (number, block) in data.chunks(BLOCK_BYTES).enumerate() {
             let at = number * BLOCK_BYTES;
-            let read =
-                c.runtime.block_on(c.client.read_replica(&config, *store, at as u64, BLOCK_BYTES as u32));
+            let read = c.runtime.block_on(c.client.admin().read_replica(
+                &config,
+                *store,
+                at as u64,
+                BLOCK_BYTES as u32,
+            ));
             let is_lost = [0, data.len() / 4, data.len() / 2].contains(&at);
             let expected = if is_lost { Err(Some(common::Code::Corrupt)) } else { Ok(true) };
             assert_eq!(

@@ -23,7 +23,7 @@ fn formats(c: &TestCluster) -> BTreeSet<i64> {
 #[track_caller]
 fn wait_for_use(c: &TestCluster, bytes: usize) {
     within(HANG, || {
-        let stores = c.runtime.block_on(c.client.stores()).unwrap();
+        let stores = c.runtime.block_on(c.client.admin().stores()).unwrap();
         let used: usize = stores.iter().map(|store| store.used as usize).sum();
         ensure(used.abs_diff(bytes) <= bytes / 20, || format!("the stores use {used} bytes, not {bytes}"))
     });
@@ -50,11 +50,11 @@ fn strips_take_half_the_space_and_a_new_format_only_under_a_policy() {
         let at = MIB / 2 - 1001;
         let len = 70_000;
         for store in &chunks[0].members {
-            let found = client.read_replica(&chunks[0], *store, at as u64, len as u32).await.unwrap();
+            let found = client.admin().read_replica(&chunks[0], *store, at as u64, len as u32).await.unwrap();
             assert!(found.concat() == data[at..at + len], "{store}");
         }
 
-        client.set_erasure(b"/archive", Some(ErasurePolicy::Off)).await.unwrap();
+        client.admin().set_erasure(b"/archive", Some(ErasurePolicy::Off)).await.unwrap();
         let has_replicas = |config: &common::wire::ChunkConfig| config.members.len() == 3;
         erasure::wait_for_chunks(client, b"/archive/f", has_replicas).await.unwrap();
     });
@@ -78,7 +78,7 @@ fn a_truncation_frees_the_space_of_replicas_and_of_strips() {
             client.write(path, &data).await.unwrap();
         }
         code(client, paths[1]).await;
-        client.take_snapshot(b"/kept", b"before").await.unwrap();
+        client.admin().take_snapshot(b"/kept", b"before").await.unwrap();
         for path in paths {
             readers.push(client.open(path.as_bytes()).await.unwrap());
             client.truncate(path.as_bytes(), left as u64).await.unwrap();
@@ -86,7 +86,7 @@ fn a_truncation_frees_the_space_of_replicas_and_of_strips() {
         readers
     });
     within(HANG, || {
-        let stores = c.runtime.block_on(client.stores()).unwrap();
+        let stores = c.runtime.block_on(client.admin().stores()).unwrap();
         let used = stores.iter().map(|s| s.used as usize).sum();
         let needed = 3 * data.len() + left * 9 / 2;
         ensure(needed.abs_diff(used) < MIB, || format!("the stores use {used} bytes, not {needed}"))

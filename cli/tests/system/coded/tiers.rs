@@ -33,7 +33,7 @@ fn cluster_with(servers: u32, data: &[u8]) -> TestCluster {
 /// The labels of the stores of that file.
 fn labels(c: &TestCluster) -> Vec<String> {
     c.runtime.block_on(async {
-        let all: BTreeMap<_, _> = c.client.tiers(b"/").await.unwrap().labels.into_iter().collect();
+        let all: BTreeMap<_, _> = c.client.admin().tiers(b"/").await.unwrap().labels.into_iter().collect();
         let layout = c.client.layout(c.client.lookup(b"/f").await.unwrap().file).await.unwrap();
         layout.chunks()[0].config.members.iter().map(|store| all[store].clone()).collect()
     })
@@ -73,7 +73,7 @@ fn with_six_servers_a_cold_file_is_coded_on_the_hard_disks() {
 #[test]
 fn a_label_in_one_rack_gets_a_warning() {
     let c = cluster_with(3, b"data");
-    let rack = c.runtime.block_on(c.client.stores()).unwrap().remove(0).rack;
+    let rack = c.runtime.block_on(c.client.admin().stores()).unwrap().remove(0).rack;
     for (label, warns) in [("hdd", false), (&rack, true)] {
         let output = c.cairn(&["admin", "policy", "/", "--cold-label", label]);
         let said = String::from_utf8_lossy(&output.stderr);
@@ -88,7 +88,8 @@ fn more_replicas_than_fit_are_refused_before_the_policy_changes() {
     c.ok(&["admin", "policy", "/", "--replication", "1", "--chunk-mib", "4"]);
     c.runtime.block_on(c.client.write("/f", vec![1; 132 * MIB])).unwrap();
     within(HANG, || {
-        let used: u64 = c.runtime.block_on(c.client.stores()).unwrap().iter().map(|store| store.used).sum();
+        let used: u64 =
+            c.runtime.block_on(c.client.admin().stores()).unwrap().iter().map(|store| store.used).sum();
         ensure(used > 100 * MIB as u64, || format!("the stores have reported {used} bytes"))
     });
     c.refused(
@@ -96,6 +97,6 @@ fn more_replicas_than_fit_are_refused_before_the_policy_changes() {
         &["admin", "policy", "/", "--replication", "2", "--existing"],
         "nothing was changed",
     );
-    assert_eq!(c.runtime.block_on(c.client.policy(b"/")).unwrap().replication, Some(1));
+    assert_eq!(c.runtime.block_on(c.client.admin().policy(b"/")).unwrap().replication, Some(1));
     c.ok(&["admin", "policy", "/", "--replication", "1", "--existing"]);
 }

@@ -34,7 +34,7 @@ fn a_cluster_can_be_recovered_from_a_backup_of_its_masters() {
 
     let clients = ["kept", "removed"].map(|name| {
         let rights = Rights { root: FileId::ROOT, write: false, admin: false };
-        let admitted = c.runtime.block_on(c.client.admit(name, Role::Client { rights, ms: None }));
+        let admitted = c.runtime.block_on(c.client.admin().admit(name, Role::Client { rights, ms: None }));
         let file = dir.join(name);
         std::fs::write(&file, toml::to_string(&admitted.unwrap().1).unwrap()).unwrap();
         file

@@ -26,7 +26,12 @@ fn a_file_that_is_opened_again_shows_changes_by_others() {
     let expect = |c: &TestCluster, file, bytes: &[u8]| {
         let read = async {
             let seen = reader
-                .exact_stat(reader.lookup_with_length(&common::wire::path::inode_path(file), file).await?)
+                .exact_stat(
+                    reader
+                        .open_lengths()
+                        .lookup_with_length(&common::wire::path::inode_path(file), file)
+                        .await?,
+                )
                 .await?;
             let length = seen.attr.length;
             let parts = client::OpenFile::new(&reader, &seen).read(0, 1 << 20).await?;
@@ -67,7 +72,7 @@ fn a_file_that_is_opened_again_shows_changes_by_others() {
 fn clients_of_another_cluster_or_version_get_a_reason() {
     let c = TestCluster::start_open(1, 3);
     let file = c.cluster.client_file().unwrap();
-    let stores = c.runtime.block_on(c.client.stores()).unwrap();
+    let stores = c.runtime.block_on(c.client.admin().stores()).unwrap();
     let cluster = ClusterId(u64::from_str_radix(&file.cluster, 16).unwrap());
     let ask = |addr: &str, cluster: ClusterId, hello: &Hello| {
         let mut stream = TcpStream::connect(addr).unwrap();
@@ -145,7 +150,7 @@ fn primaries_learn_of_a_truncation_whose_client_has_ended() {
                 // Seals the last chunk without truncating anything.
                 c.client.truncate(&path, 1_500_000).await?;
                 if has_snapshots {
-                    c.client.take_snapshot(b"/d", format!("s{n}").as_bytes()).await?;
+                    c.client.admin().take_snapshot(b"/d", format!("s{n}").as_bytes()).await?;
                 }
                 let mutation = Mutation::Truncate { file: seen.attr.file, length: cut };
                 seq += 1;

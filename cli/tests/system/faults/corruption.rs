@@ -49,12 +49,12 @@ fn the_scrub_finds_a_corrupt_replica_and_replaces_it() {
     assert_eq!(c.copied("cs1", &earlier), data.len());
     within(Duration::from_secs(90), || {
         ensure(config(&c).members.len() >= 3, || {
-            format!("{:?} {:?}", config(&c), c.runtime.block_on(c.client.repairs()))
+            format!("{:?} {:?}", config(&c), c.runtime.block_on(c.client.admin().repairs()))
         })
     });
     // After a stall, a store may be down for a moment.
     let problem = within(Duration::from_secs(90), || {
-        let mut problems = c.runtime.block_on(c.client.health_report()).unwrap().problems;
+        let mut problems = c.runtime.block_on(c.client.admin().health_report()).unwrap().problems;
         if problems.len() == 1 {
             return Ok(problems.remove(0));
         }

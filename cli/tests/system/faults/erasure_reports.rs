@@ -228,7 +228,7 @@ fn only_whole_blocks_of_a_strip_can_be_read() {
     let config = || c.runtime.block_on(ops::erasure::chunks(&c.client, b"/d/f")).unwrap().remove(0);
     let read = |offset: u64, len: u32| {
         let config = config();
-        let read = c.runtime.block_on(c.client.read_strip(&config, config.members[1], offset, len));
+        let read = c.runtime.block_on(c.client.admin().read_strip(&config, config.members[1], offset, len));
         read.map(|parts| parts.concat()).map_err(|error| error.to_string())
     };
     let is_refused = |offset, len| {

@@ -55,14 +55,14 @@ fn the_story_of_a_bad_night_survives_a_restart_of_all_masters() {
     std::fs::create_dir(&disk).unwrap();
     wait_for_event(&c, "STORE_ADDED", "cluster");
     c.ok(&["admin", "repair", "--wait"]);
-    let stores = c.runtime.block_on(c.client.stores()).unwrap();
+    let stores = c.runtime.block_on(c.client.admin().stores()).unwrap();
     let failed = stores.iter().find(|store| !store.up).unwrap().store.to_string();
     c.ok(&["admin", "forget", &failed]);
     wait_for_event(&c, "DISK_FAILED", "ended");
 
     let mut follow = c.within(c.scratch(), &["admin", "events", "--follow"]);
     let mut follow = Running(follow.stdout(Stdio::piped()).spawn().unwrap());
-    let leader = format!("m{}", c.runtime.block_on(c.client.status()).unwrap().leader.unwrap());
+    let leader = format!("m{}", c.runtime.block_on(c.client.admin().status()).unwrap().leader.unwrap());
     c.cluster.kill(&leader).unwrap();
     wait_for_event(&c, "MASTER_DOWN", "critical");
     c.cluster.start(&leader).unwrap();
@@ -211,7 +211,7 @@ fn the_reports_of_a_drill_and_of_a_benchmark_fit_a_phone_and_load_nothing() {
 #[test]
 fn who_has_made_the_leader_step_down_is_an_event() {
     let c = TestCluster::start(3, 1);
-    let next = format!("m{}", c.runtime.block_on(c.client.status()).unwrap().leader.unwrap() % 3 + 1);
+    let next = format!("m{}", c.runtime.block_on(c.client.admin().status()).unwrap().leader.unwrap() % 3 + 1);
     c.ok(&["admin", "master", "transfer", &next]);
     c.ok(&["admin", "master", "remove", &next, "--force"]);
     let story = text(&c, &["admin", "events"]);

@@ -23,7 +23,7 @@ fn version_after_start(cluster: &mut Cluster, masters: &[&str]) -> u16 {
     runtime().block_on(async {
         let client = connect(cluster.client_config().unwrap()).await;
         client.mkdir(b"/first", true, 0o755).await.unwrap();
-        client.status().await.unwrap().rules.0
+        client.admin().status().await.unwrap().rules.0
     })
 }
 
@@ -73,8 +73,9 @@ fn the_limit_of_a_removed_master_outlasts_restarts_until_the_others_name_a_versi
         rest.iter().all(|name| home.join(name).join("data/rules-of-others").exists())
     });
     cluster.kill("m3").unwrap();
-    runtime()
-        .block_on(async { connect(cluster.client_config().unwrap()).await.remove_master(3).await.unwrap() });
+    runtime().block_on(async {
+        connect(cluster.client_config().unwrap()).await.admin().remove_master(3).await.unwrap()
+    });
 
     // A cluster without stores serves only after its leader has chosen the version.
     rest.iter().for_each(|name| cluster.kill(name).unwrap());

@@ -100,7 +100,7 @@ fn a_large_file_fits_where_small_ones_were_deleted() {
     c.cluster.start("cs1").unwrap();
     let large: Vec<u8> = content(FILES, deleted);
     within(LIMIT, || {
-        let space = c.runtime.block_on(c.client.space(b"/")).map_err(|error| error.to_string())?;
+        let space = c.runtime.block_on(c.client.admin().space(b"/")).map_err(|error| error.to_string())?;
         let free = space.map_or(0, |space| space.free);
         ensure(free >= deleted as u64, || format!("{free} bytes are free, and {deleted} were deleted"))
     });
@@ -139,7 +139,7 @@ fn a_quota_gets_back_the_space_of_old_trash_and_of_a_killed_put() {
     let accounts = || {
         let lines = String::from_utf8(c.ok(&["--json", "df", "--accounts"])).unwrap();
         let quota: serde_json::Value = serde_json::from_str(lines.lines().last().unwrap()).unwrap();
-        let free = c.runtime.block_on(c.client.space(b"/q")).unwrap().unwrap().free;
+        let free = c.runtime.block_on(c.client.admin().space(b"/q")).unwrap().unwrap().free;
         [free, quota["trash"].as_u64().unwrap()].map(|bytes| bytes as usize / MIB)
     };
     within(Duration::from_millis(ORPHAN_UNEXTENDED_FULL_MS) + HANG, || {

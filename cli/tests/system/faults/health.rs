@@ -180,7 +180,7 @@ fn restart_without(c: &mut TestCluster, disk: &LoopDisk, store: StoreId) {
     disk.unplug().unwrap();
     c.cluster.start("cs3").unwrap();
     until("the server does not continue without the disk", || {
-        let stores = c.runtime.block_on(c.client.stores()).unwrap();
+        let stores = c.runtime.block_on(c.client.admin().stores()).unwrap();
         stores.iter().all(|found| found.up == (found.store != store))
     });
 }
@@ -309,9 +309,9 @@ fn commands_do_not_wait_in_vain_and_name_what_is_refused() {
         assert_eq!(said.trim_end(), done);
     }
     c.ok(&["admin", "drain", "cs2", "--undo"]);
-    let maintained = || c.runtime.block_on(c.client.maintained()).unwrap();
+    let maintained = || c.runtime.block_on(c.client.admin().maintained()).unwrap();
     // An earlier maintenance that is over does not matter.
-    c.runtime.block_on(c.client.maintain(ServerId(1), Duration::from_millis(1))).unwrap();
+    c.runtime.block_on(c.client.admin().maintain(ServerId(1), Duration::from_millis(1))).unwrap();
     until("the maintenance does not end", || maintained().is_empty());
     let (is_safe, said) = told(&c, &["admin", "maintenance", "cs1"]);
     assert!(!is_safe && said.contains("do NOT stop it"), "{said}");
@@ -370,7 +370,7 @@ fn commands_do_not_wait_in_vain_and_name_what_is_refused() {
         c.runtime.block_on(write).is_err()
     });
     assert!(refused.count() >= 4);
-    let usage = c.runtime.block_on(c.client.usage(b"/q")).unwrap();
+    let usage = c.runtime.block_on(c.client.admin().usage(b"/q")).unwrap();
     assert!(usage.bytes < 5 << 20, "{usage:?}");
 }
 

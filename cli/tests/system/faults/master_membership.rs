@@ -60,7 +60,7 @@ fn run(home: &Path, args: &[&str]) -> (bool, String) {
 fn directories_are_known(c: &TestCluster) {
     for addr in c.cluster.client_file().unwrap().masters {
         until("a master does not learn the directories", || {
-            let found = c.runtime.block_on(c.client.identity_of(&addr));
+            let found = c.runtime.block_on(c.client.admin().identity_of(&addr));
             found.is_some_and(|found| found.members.iter().all(|member| member.directory.is_some()))
         });
     }
@@ -179,7 +179,7 @@ fn masters_find_each_other_after_all_their_addresses_have_changed() {
     c.cluster.start_all().unwrap();
     c.client = c.runtime.block_on(c.cluster.wait_until_healthy()).unwrap();
     let recorded = |c: &TestCluster| -> Vec<String> {
-        let status = c.runtime.block_on(c.client.status()).unwrap();
+        let status = c.runtime.block_on(c.client.admin().status()).unwrap();
         status.masters.into_iter().map(|(_, addr, _)| addr).collect()
     };
     until("the group does not record the new addresses", || recorded(&c) == new);
@@ -226,7 +226,7 @@ fn masters_find_each_other_after_all_their_addresses_have_changed() {
 fn a_client_that_was_given_only_the_leader_continues_without_it() {
     let mut c = TestCluster::start_open(3, 1);
     let leader = leader_of(&c.runtime, &c.client);
-    let status = c.runtime.block_on(c.client.status()).unwrap();
+    let status = c.runtime.block_on(c.client.admin().status()).unwrap();
     let (_, addr, _) = status.masters.iter().find(|(id, _, _)| *id == leader).unwrap();
     let client = c.runtime.block_on(Client::connect(Config::new(vec![addr.clone()]))).unwrap();
     c.cluster.kill(&format!("m{leader}")).unwrap();
@@ -277,7 +277,7 @@ fn a_new_master_that_does_not_catch_up_is_removed_again() {
     let said = String::from_utf8(out.stderr).unwrap();
     assert!(!out.status.success() && said.contains("does not catch up"), "{said}");
     assert!(idle.called.load(Ordering::Relaxed), "it was never added");
-    let masters = c.runtime.block_on(c.client.status()).unwrap().masters;
+    let masters = c.runtime.block_on(c.client.admin().status()).unwrap().masters;
     assert_eq!(masters.iter().map(|(id, ..)| *id).collect::<Vec<_>>(), [1]);
     c.ok(&["mkdir", "/after"]);
 }
@@ -338,7 +338,8 @@ fn a_change_of_the_masters_is_completed_by_the_next_leader() {
         c.cluster.start(&format!("m{id}")).unwrap();
     }
     within(HANG, || {
-        let masters = c.runtime.block_on(c.client.status()).map(|status| status.masters).unwrap_or_default();
+        let masters =
+            c.runtime.block_on(c.client.admin().status()).map(|status| status.masters).unwrap_or_default();
         if masters.iter().map(|(id, ..)| *id).eq(later.iter().copied()) {
             return Ok(());
         }

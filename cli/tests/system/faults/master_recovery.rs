@@ -59,7 +59,9 @@ fn a_cluster_can_be_recovered_from_one_outdated_master() {
     // The others do not wait for the third master.
     let third = c.cluster.master_config("m3").unwrap().listen;
     until("the third master lacks files", || {
-        c.runtime.block_on(c.client.status_of(&third)).is_some_and(|status| status.chunks == MANY as u64 + 1)
+        c.runtime
+            .block_on(c.client.admin().status_of(&third))
+            .is_some_and(|status| status.chunks == MANY as u64 + 1)
     });
     c.cluster.kill("m3").unwrap();
 

@@ -24,7 +24,7 @@ const TRANSFER_LIMIT: Duration = Duration::from_secs(10);
 pub fn leader_of(runtime: &Runtime, client: &Client) -> u64 {
     let mut leader = None;
     until("no master leads", || {
-        leader = runtime.block_on(client.status()).unwrap().leader;
+        leader = runtime.block_on(client.admin().status()).unwrap().leader;
         leader.is_some()
     });
     leader.unwrap()
@@ -167,7 +167,7 @@ fn masters_are_added_and_removed_while_running_and_catch_up_by_snapshot() {
     assert!(is_sent_elsewhere(&c, &addr), "its state is empty, so it can judge no change");
     c.ok(&["admin", "master", "add", "2", &addr]);
     c.ok(&["mkdir", "/after"]);
-    assert_eq!(c.runtime.block_on(c.client.status()).unwrap().masters.len(), 2);
+    assert_eq!(c.runtime.block_on(c.client.admin().status()).unwrap().masters.len(), 2);
     transfer(&c, 2);
     assert_eq!(c.ok(&["ls", "/"]), b"after/\nbefore/\n");
     c.ok(&["admin", "master", "remove", "1"]);
@@ -209,7 +209,7 @@ fn the_removal_of_a_master_names_the_client_that_its_host_still_has() {
     let rights = Rights { root: FileId::ROOT, write: true, admin: true };
     for (name, role) in [("host", Role::Master { id: None }), ("admin-m2", Role::Client { rights, ms: None })]
     {
-        c.runtime.block_on(c.client.admit(name, role)).unwrap();
+        c.runtime.block_on(c.client.admin().admit(name, role)).unwrap();
     }
     let removed = || String::from_utf8(c.ok(&["admin", "master", "remove", "2"])).unwrap();
     let said = removed();

@@ -139,7 +139,7 @@ fn run(c: &MountedCluster, args: &[&str]) {
 fn exceed_quota(c: &MountedCluster, n: u64) {
     let limit = |entries| {
         let quota = client::Quota { entries, bytes: Some((1 << 30) + n) };
-        c.runtime.block_on(c.client.set_quota(b"/secret-tenant", quota)).unwrap();
+        c.runtime.block_on(c.client.admin().set_quota(b"/secret-tenant", quota)).unwrap();
     };
     std::fs::create_dir_all(c.at("secret-tenant")).unwrap();
     limit(None);
@@ -162,10 +162,10 @@ fn load(c: &MountedCluster, n: usize) {
         let config = c.client.layout(attr.file).await.unwrap().chunks()[0].config.clone();
         for store in &config.members {
             // The replica may be leaving this store.
-            let _ = c.client.read_replica(&config, *store, 0, 4096).await;
+            let _ = c.client.admin().read_replica(&config, *store, 0, 4096).await;
         }
         let missing = common::wire::ChunkConfig { handle: ChunkHandle(1 << 40), ..config.clone() };
-        assert!(c.client.read_replica(&missing, config.primary, 0, 4096).await.is_err());
+        assert!(c.client.admin().read_replica(&missing, config.primary, 0, 4096).await.is_err());
     });
     if n % 2 == 1 {
         std::fs::remove_file(&file).unwrap();
@@ -219,10 +219,10 @@ fn all_processes_export_the_metrics_of_the_table_and_each_moves() {
         c.runtime.block_on(c.client.layout(file)).unwrap().chunks()[0].config.clone()
     };
     let server = |store: StoreId| {
-        let stores = c.runtime.block_on(c.client.stores()).unwrap();
+        let stores = c.runtime.block_on(c.client.admin().stores()).unwrap();
         stores.iter().find(|found| found.store == store).unwrap().server
     };
-    let all_up = || c.runtime.block_on(c.client.stores()).unwrap().iter().all(|store| store.up);
+    let all_up = || c.runtime.block_on(c.client.admin().stores()).unwrap().iter().all(|store| store.up);
     until("a store does not return", all_up);
     let bytes = vec![5; 3_000_000];
     c.runtime.block_on(c.client.create_with(b"/written", &bytes)).unwrap();
@@ -265,7 +265,7 @@ fn all_processes_export_the_metrics_of_the_table_and_each_moves() {
     c.cluster.start(&damaged).unwrap();
 
     // A caller without a certificate, while certificates are replaced.
-    c.runtime.block_on(c.client.require_certificates(false)).unwrap();
+    c.runtime.block_on(c.client.admin().require_certificates(false)).unwrap();
     let file = c.cluster.client_file().unwrap();
     let id = ClusterId(u64::from_str_radix(&file.cluster, 16).unwrap());
     let mut plain = None;
@@ -273,14 +273,14 @@ fn all_processes_export_the_metrics_of_the_table_and_each_moves() {
         plain = c.runtime.block_on(Conn::dial(&file.masters[0], Caller::Client, id, LIMIT)).ok();
         plain.is_some()
     });
-    c.runtime.block_on(c.client.rotate_authority()).unwrap();
+    c.runtime.block_on(c.client.admin().rotate_authority()).unwrap();
 
     let drained = server(config("/f0").primary);
     let end = Instant::now() + LIMIT;
     for n in 3.. {
         // Replicas are copied elsewhere, again and again: some metrics only show copies in progress.
         if n % 16 == 3 {
-            c.runtime.block_on(c.client.drain(drained, n % 32 == 3)).unwrap();
+            c.runtime.block_on(c.client.admin().drain(drained, n % 32 == 3)).unwrap();
         }
         load(&c, n);
         exceed_quota(&c, n as u64);

@@ -69,7 +69,7 @@ impl Ahead {
 }
 
 fn stores(c: &TestCluster) -> Vec<StoreInfo> {
-    c.runtime.block_on(c.client.stores()).unwrap()
+    c.runtime.block_on(c.client.admin().stores()).unwrap()
 }
 
 /// The sum of a metric of all stores.
@@ -140,7 +140,7 @@ fn problems_that_last_are_reported_until_their_cause_has_ended() {
         append(&c, "/killed");
     }
     ahead.advance(DEAD_MS as i64 / 1000 + 1);
-    until("no chunk waits for a replica", || c.runtime.block_on(c.client.repairs()).unwrap().1 > 0);
+    until("no chunk waits for a replica", || c.runtime.block_on(c.client.admin().repairs()).unwrap().1 > 0);
     ahead.advance(15 * 60);
     problems(&c, |found| found.contains_key("REPAIR_STALLED"));
     // The master may have noticed only now that the store is down.
@@ -188,7 +188,7 @@ fn an_upgrade_that_is_not_completed_is_reported_after_a_day() {
     let mut c = TestCluster::start_by(&program, Spec::small(1, 3));
     c.ok(&["admin", "accept-size"]);
     until("the masters do not know the version", || {
-        let details = c.runtime.block_on(c.client.store_details()).unwrap();
+        let details = c.runtime.block_on(c.client.admin().store_details()).unwrap();
         details.iter().filter(|(_, details)| details.version == NEW).count() == 1
     });
     problems(&c, BTreeMap::is_empty);
@@ -240,7 +240,7 @@ fn damage(pid: u32, number: u64) {
 pub fn follower(c: &TestCluster) -> String {
     let mut leader = None;
     until("no master leads", || {
-        leader = c.runtime.block_on(c.client.status()).unwrap().leader;
+        leader = c.runtime.block_on(c.client.admin().status()).unwrap().leader;
         leader.is_some()
     });
     format!("m{}", leader.unwrap() % 3 + 1)
@@ -253,13 +253,13 @@ fn a_master_with_damaged_memory_is_reported_until_it_is_removed() {
     // The masters keep a digest after each 256 changes.
     let make = (0..300).map(async |n| c.client.mkdir(format!("/{n}").as_bytes(), false, 0o755).await);
     c.runtime.block_on(futures::future::try_join_all(make)).unwrap();
-    let leader = || c.runtime.block_on(c.client.status()).unwrap();
+    let leader = || c.runtime.block_on(c.client.admin().status()).unwrap();
     let name = follower(&c);
     let addr = c.cluster.master_config(&name).unwrap().listen;
     until("the digest is not damaged", || {
         let digest = leader().digest;
         damage(c.cluster.pid(&name).unwrap(), digest.1);
-        let other = c.runtime.block_on(c.client.status_of(&addr)).unwrap().digest;
+        let other = c.runtime.block_on(c.client.admin().status_of(&addr)).unwrap().digest;
         other.0 == digest.0 && other.1 != digest.1
     });
     let found = problems(&c, |found| found.contains_key("MASTERS_DIFFER"));

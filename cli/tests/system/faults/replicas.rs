@@ -52,7 +52,8 @@ fn of_servers_that_ask_at_once_only_one_may_stop() {
         // On a busy machine, a server can seem silent for a moment.
         let mut allowed = vec![];
         until("no server may stop", || {
-            let asked = futures::future::try_join_all(servers.map(|who| c.client.plan_stop(who, begin)));
+            let asked =
+                futures::future::try_join_all(servers.map(|who| c.client.admin().plan_stop(who, begin)));
             allowed = c.runtime.block_on(asked).unwrap();
             allowed.retain(|verdict| verdict.allows(StopCost::Nothing));
             !allowed.is_empty()
@@ -61,12 +62,12 @@ fn of_servers_that_ask_at_once_only_one_may_stop() {
     }
 
     // The next leader knows of the announcements.
-    let leader = format!("m{}", c.runtime.block_on(c.client.status()).unwrap().leader.unwrap());
+    let leader = format!("m{}", c.runtime.block_on(c.client.admin().status()).unwrap().leader.unwrap());
     c.stop(&leader);
     c.cluster.start(&leader).unwrap();
     let announced: Vec<String> = c
         .runtime
-        .block_on(c.client.planned_stops())
+        .block_on(c.client.admin().planned_stops())
         .unwrap()
         .iter()
         .map(|stop| stop.who.to_string())
@@ -87,7 +88,7 @@ fn a_writer_goes_on_while_one_of_two_replicas_is_in_maintenance() {
     c.ok(&["admin", "policy", "/", "--replication", "2"]);
     c.ok(&["append", "/log", "one"]);
     let has_replica = |id: &u32| {
-        let asked = c.client.plan_stop(Principal::Server(ServerId(*id)), StopAction::Check);
+        let asked = c.client.admin().plan_stop(Principal::Server(ServerId(*id)), StopAction::Check);
         c.runtime.block_on(asked).unwrap().chunks > 0
     };
     let server = format!("cs{}", (1..=3).find(has_replica).unwrap());
@@ -254,7 +255,7 @@ fn a_snapshot_stays_as_it_was_through_writes_and_restarts() {
     c.ok(&["admin", "empty-trash"]);
     // The masters first give mounts the time to claim the files that they have open.
     within(Duration::from_millis(common::limits::ORPHAN_UNEXTENDED_MS) + HANG, || {
-        let stores = c.runtime.block_on(c.client.stores()).unwrap();
+        let stores = c.runtime.block_on(c.client.admin().stores()).unwrap();
         ensure(stores.iter().all(|s| s.used == 0), || "space does not come back".into())
     });
 }
@@ -277,7 +278,9 @@ fn a_replica_that_was_away_gets_only_what_it_missed() {
     // copied again.
     for store in &before.members {
         until(&format!("{store} is not told the commit point"), || {
-            c.runtime.block_on(c.client.replica(&before, *store)).is_ok_and(|r| r.committed >= r.applied)
+            c.runtime
+                .block_on(c.client.admin().replica(&before, *store))
+                .is_ok_and(|r| r.committed >= r.applied)
         });
     }
     c.stop("cs2");
@@ -287,7 +290,9 @@ fn a_replica_that_was_away_gets_only_what_it_missed() {
     assert_eq!(members(&c).members.len(), 2, "the write went on without the third");
     c.cluster.start("cs2").unwrap();
     within(HANG, || {
-        ensure(members(&c).members.len() >= 3, || format!("{:?}", c.runtime.block_on(c.client.repairs())))
+        ensure(members(&c).members.len() >= 3, || {
+            format!("{:?}", c.runtime.block_on(c.client.admin().repairs()))
+        })
     });
     let config = members(&c);
     assert!(config.epoch > before.epoch);
@@ -317,7 +322,7 @@ fn write_to_a_new_store() -> Result<(), String> {
     let mut c = TestCluster::start(1, 2);
     c.runtime.block_on(c.cluster.add_chunkserver(&Spec::small(1, 3), &c.client)).unwrap();
     until("the third store does not come", || {
-        c.runtime.block_on(c.client.stores()).unwrap().iter().filter(|s| s.up).count() >= 3
+        c.runtime.block_on(c.client.admin().stores()).unwrap().iter().filter(|s| s.up).count() >= 3
     });
     let read = |c: &TestCluster| -> u64 {
         let of = |name: &String| {

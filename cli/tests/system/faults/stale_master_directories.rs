@@ -64,7 +64,7 @@ fn stores_do_not_follow_a_master_that_lost_acknowledged_changes() {
         c.log("m1").contains("this master lacks changes that were acknowledged")
     });
     until("the master still counts the store as live", || {
-        c.runtime.block_on(c.client.status()).is_ok_and(|status| status.stores == (1, 0))
+        c.runtime.block_on(c.client.admin().status()).is_ok_and(|status| status.stores == (1, 0))
     });
 
     // The outdated master has granted leases with higher numbers. A store that remembered one would refuse

@@ -126,7 +126,7 @@ fn an_older_image_that_the_masters_accept_serves_no_old_data_and_is_repaired() {
                 let attr = c.client.lookup(name.as_bytes()).await.unwrap();
                 let config = c.client.layout(attr.file).await.unwrap().chunks()[0].config.clone();
                 // A replica notices what it lacks when it is read.
-                let read = c.client.read_replica(&config, store, 0, 100).await;
+                let read = c.client.admin().read_replica(&config, store, 0, 100).await;
                 read.is_ok_and(|data| data.concat() == name.as_bytes())
             })
         };
@@ -168,7 +168,7 @@ fn an_older_image_gets_the_replicas_and_strips_that_it_lacks_although_nothing_is
     // removal of a replica and the addition of its successor take an epoch each, and so do the beginning and
     // the end of a rebuild.
     within(crate::HANG, || {
-        let now = |before: &ChunkConfig| c.runtime.block_on(c.client.config(before.handle)).unwrap();
+        let now = |before: &ChunkConfig| c.runtime.block_on(c.client.admin().config(before.handle)).unwrap();
         let is_left = |before: &&ChunkConfig| {
             let now = now(before);
             now.epoch.0 < before.epoch.0 + 2 || now.members.len() < before.members.len()

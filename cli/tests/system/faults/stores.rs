@@ -43,11 +43,11 @@ fn a_server_continues_without_a_failed_and_an_unmounted_disk() {
     cluster.start_all().unwrap();
     let client = runtime.block_on(cluster.wait_until_healthy()).unwrap();
     let log = || std::fs::read_to_string(cluster.dir().join("cs3/log.txt")).unwrap();
-    let stores = || runtime.block_on(client.stores()).unwrap();
+    let stores = || runtime.block_on(client.admin().stores()).unwrap();
     let up = || stores().iter().filter(|s| s.up).count();
     until("the disks that are there do not serve", || up() == 4);
     until("the masters do not know where they are", || {
-        runtime.block_on(client.store_details()).unwrap().len() == 4
+        runtime.block_on(client.admin().store_details()).unwrap().len() == 4
     });
     assert!(log().contains("the directory does not exist"), "{}", log());
     let worker = cluster.worker_pid("cs3").unwrap();
@@ -79,7 +79,7 @@ fn a_server_continues_without_a_failed_and_an_unmounted_disk() {
         runtime.block_on(async {
             client.write_at(format!("/f{at_failed}").as_bytes(), 0, b"again").await.unwrap();
             let began = Instant::now();
-            client.replica(&at_other, other).await.unwrap();
+            client.admin().replica(&at_other, other).await.unwrap();
             longest = longest.max(began.elapsed());
         });
         if !stores().iter().any(|s| s.store == failed && s.up) {
@@ -149,7 +149,7 @@ fn a_state_file_that_hangs_stops_only_its_own_store() {
     let runtime = crate::support::runtime();
     cluster.start_all().unwrap();
     let client = runtime.block_on(cluster.wait_until_healthy()).unwrap();
-    let stores = || runtime.block_on(client.stores()).unwrap();
+    let stores = || runtime.block_on(client.admin().stores()).unwrap();
     let meta = || chunkserver::dir::read_meta(&hung);
     until("the disk does not register", || meta().is_ok_and(|meta| meta.store != 0));
 
@@ -221,7 +221,7 @@ fn an_idle_store_is_reported_if_one_segment_is_deleted_replaced_or_truncated() {
         harm(&c.cluster.dir().join(name).join("data/extents/000000"));
     }
     within(Duration::from_secs(60), || {
-        let problems = c.runtime.block_on(c.client.health_report()).unwrap().problems;
+        let problems = c.runtime.block_on(c.client.admin().health_report()).unwrap().problems;
         let failed = problems.iter().filter(|problem| problem.code == "DISK_FAILED");
         ensure(failed.map(|problem| problem.items.len()).sum::<usize>() == 3, || format!("{problems:?}"))
     });
@@ -240,7 +240,7 @@ fn a_replaced_store_can_be_removed_from_the_list() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     cluster.start_all().unwrap();
     let client = runtime.block_on(cluster.wait_until_healthy()).unwrap();
-    let stores = || runtime.block_on(client.stores()).unwrap();
+    let stores = || runtime.block_on(client.admin().stores()).unwrap();
     until("four stores do not come", || stores().iter().filter(|s| s.up).count() == 4);
     let before = stores();
     cluster.stop_server("cs3").unwrap();

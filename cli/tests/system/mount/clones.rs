@@ -22,7 +22,7 @@ const MIB: usize = 1 << 20;
 fn start() -> MountedCluster {
     let m = MountedCluster::start(1, 3, &[]);
     let policy = Policy { chunk_bytes: Some(MIB as u64), ..Default::default() };
-    m.runtime.block_on(m.client.set_policy(b"/", policy)).unwrap();
+    m.runtime.block_on(m.client.admin().set_policy(b"/", policy)).unwrap();
     m
 }
 

@@ -317,12 +317,12 @@ fn the_masters_refuse_late_changes_of_a_fenced_client() {
     for has_changed in [true, false] {
         let ended = m.runtime.block_on(client::Client::connect(m.cluster.client_config().unwrap())).unwrap();
         let (tell, told) = std::sync::mpsc::channel();
-        ended.watch_id(move |id| tell.send(id).unwrap());
+        ended.succession().watch_id(move |id| tell.send(id).unwrap());
         let make = |path: &str| m.runtime.block_on(ended.mkdir(path.as_bytes(), false, 0o755));
         if has_changed {
             make("/early").unwrap();
         }
-        m.runtime.block_on(m.client.fence(told.recv().unwrap())).unwrap();
+        m.runtime.block_on(m.client.succession().fence(told.recv().unwrap())).unwrap();
         assert_eq!(make("/late").unwrap_err().code(), Some(common::Code::OutsideWindow));
     }
 }

@@ -16,7 +16,7 @@ fn cluster_with(names: &[&str]) -> Two<Cluster> {
     spec.chunkserver_extra += "capacity_bytes = 300000000\n";
     let a = MountedCluster::of(&spec, &[]);
     let policy = client::Policy { replication: Some(1), ..Default::default() };
-    a.runtime.block_on(a.client.set_policy(b"/", policy)).unwrap();
+    a.runtime.block_on(a.client.admin().set_policy(b"/", policy)).unwrap();
     let two = Two::of(a, &[]);
     fs::create_dir(two.a("d")).unwrap();
     for name in names {
@@ -40,7 +40,7 @@ fn fill(two: &Two<Cluster>) {
         .and_then(|()| file.sync_all())
         .unwrap();
     until("the masters do not learn that the store is full", || {
-        let stores = two.a.runtime.block_on(two.a.client.stores()).unwrap();
+        let stores = two.a.runtime.block_on(two.a.client.admin().stores()).unwrap();
         stores.iter().all(|store| !has_space(store.capacity, store.used, CHUNK_BYTES_MAX))
     });
 }
@@ -55,7 +55,7 @@ fn a_full_cluster_takes_new_contents_of_small_files_and_refuses_other_writes_at_
     ["appended", "shortened", "d/in_snapshot"].iter().for_each(|name| append(&two, name));
     let open = |path| File::options().read(true).write(true).open(path).unwrap();
     open(two.a("sparse")).set_len(100).unwrap();
-    two.a.runtime.block_on(two.a.client.take_snapshot(b"/d", b"s")).unwrap();
+    two.a.runtime.block_on(two.a.client.admin().take_snapshot(b"/d", b"s")).unwrap();
     File::create(two.a("empty")).unwrap();
     two.a.runtime.block_on(two.a.client.truncate(b"/empty", 0)).unwrap();
     fill(&two);
@@ -111,7 +111,7 @@ fn a_file_stays_empty_if_not_even_the_reserve_has_a_chunk_for_it() {
     fill(&two);
     growing.write_all(&vec![7; CHUNK_BYTES_MAX as usize - 1]).and_then(|()| growing.sync_all()).unwrap();
     until("the masters do not learn that the reserve is used", || {
-        let stores = two.a.runtime.block_on(two.a.client.stores()).unwrap();
+        let stores = two.a.runtime.block_on(two.a.client.admin().stores()).unwrap();
         stores.iter().all(|store| store.capacity - store.used < CHUNK_BYTES_MAX)
     });
     let mut emptied = File::create(two.a("journal")).unwrap();

@@ -56,7 +56,7 @@ fn a_killed_program_does_not_wait_for_servers() {
     let mut m = MountedCluster::start(1, 1, &[]);
     // There is one chunkserver, and by default a file needs two.
     let policy = client::Policy { replication: Some(1), ..Default::default() };
-    m.runtime.block_on(m.client.set_policy(b"/", policy)).unwrap();
+    m.runtime.block_on(m.client.admin().set_policy(b"/", policy)).unwrap();
     // Each program has a directory of its own, since the kernel lets programs that change the same directory
     // wait for each other.
     for name in ["read", "list", "write", "lock", "written", "remove"] {

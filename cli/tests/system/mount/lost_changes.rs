@@ -94,14 +94,14 @@ fn programs_do_not_wait_for_changes_of_a_removed_client() {
     add.current_dir(&home).arg("--cluster").arg(mount.cluster.dir());
     assert!(add.args(["admin", "client", "add", "build"]).stdout(Stdio::null()).status().unwrap().success());
     let removed = mount.again_as(&home.path().join("build.toml"), "removed", WRITE_BEHIND);
-    let members = mount.runtime.block_on(mount.client.members()).unwrap();
+    let members = mount.runtime.block_on(mount.client.admin().members()).unwrap();
     let who = members.iter().find(|member| member.name == "build").unwrap().who;
     fs::create_dir(removed.point.join("own")).unwrap();
     let directory = File::open(removed.point.join("own")).unwrap();
     let locked = File::create(removed.point.join("locked")).unwrap();
     locked.lock().unwrap();
     (0..300).for_each(|n| fs::write(removed.point.join(format!("own/{n}")), "text").unwrap());
-    mount.runtime.block_on(mount.client.remove_member(who)).unwrap();
+    mount.runtime.block_on(mount.client.admin().remove_member(who)).unwrap();
     let began = Instant::now();
     // On a slow machine, the masters may have all changes before they remove the client.
     let is_synced = directory.sync_all().is_ok();

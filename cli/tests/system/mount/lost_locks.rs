@@ -155,7 +155,7 @@ fn a_silent_mount_gets_back_the_locks_and_writes_that_nobody_has_taken() {
     lock_from_new_session(&files[4], false);
     files[1].lock().and_then(|()| files[3].lock()).unwrap();
     let rival = open(&m.at("taken"));
-    let locks = m.runtime.block_on(m.client.locks()).unwrap();
+    let locks = m.runtime.block_on(m.client.admin().locks()).unwrap();
     let claim_of = |path: &[u8]| locks.iter().find(|item| item.path.as_deref() == Some(path)).unwrap();
     // From here on, a child process would send this data, and wait for a stopped mount.
     files.iter().for_each(|file| file.write_all_at(b"new", 0).unwrap());
@@ -165,12 +165,13 @@ fn a_silent_mount_gets_back_the_locks_and_writes_that_nobody_has_taken() {
         let waiting = blocked_in(scope, "request_wait", || files[0].write_all_at(b"er", 3));
         rival.lock().unwrap();
         rival.write_all_at(b"own", 0).and_then(|()| rival.sync_all()).and_then(|()| rival.unlock()).unwrap();
-        let lapsed = || m.runtime.block_on(m.client.lapsed_locks()).unwrap();
+        let lapsed = || m.runtime.block_on(m.client.admin().lapsed_locks()).unwrap();
         until("the claims do not lapse", || lapsed().len() == 4);
         m.runtime.block_on(async {
-            m.client.evict(claim_of(b"/evicted").holder).await.unwrap();
-            let tester = m.client.begin_locks("tester".into()).await.unwrap();
-            let conflict = m.client.lock_conflict(tester, claim_of(b"/tested").of, LockRange::ALL, false);
+            m.client.admin().evict(claim_of(b"/evicted").holder).await.unwrap();
+            let tester = m.client.lock_claims().begin_locks("tester".into()).await.unwrap();
+            let conflict =
+                m.client.lock_claims().lock_conflict(tester, claim_of(b"/tested").of, LockRange::ALL, false);
             assert_eq!(conflict.await.unwrap(), None);
         });
         drop(stopped);
@@ -207,8 +208,8 @@ fn an_evicted_mount_does_not_send_what_it_wrote_before_an_unlock() {
     unrelated.write_all_at(b"kept", 0).unwrap();
 
     let stopped = Stopped::new(Pid::from_raw(worker_of(&sleeps.process) as i32).unwrap());
-    let holder = m.runtime.block_on(m.client.locks()).unwrap()[0].holder;
-    m.runtime.block_on(m.client.evict(holder)).unwrap();
+    let holder = m.runtime.block_on(m.client.admin().locks()).unwrap()[0].holder;
+    m.runtime.block_on(m.client.admin().evict(holder)).unwrap();
     assert!(!is_locked(mine.try_lock()));
     mine.write_all_at(b"newer", 0).unwrap();
     mine.sync_all().unwrap();
@@ -232,7 +233,7 @@ fn the_command_evicts_a_mount_whose_program_hangs() {
     let mine = open(&m.at("f"));
     let second = open(&hangs.point.join("f"));
     theirs.lock().unwrap();
-    let name = m.runtime.block_on(m.client.locks()).unwrap().remove(0).name;
+    let name = m.runtime.block_on(m.client.admin().locks()).unwrap().remove(0).name;
     let (host_and_process, _) = name.split_once(" /").unwrap();
     let evict = |mount| run(m.cluster.dir(), &["--cluster", ".", "admin", "client", "evict", mount]);
     let (is_done, said) = evict(&host_and_process[..host_and_process.len() - 1]);
@@ -262,8 +263,14 @@ fn stores_refuse_a_fenced_client_that_knows_nothing_even_after_a_restart() {
         let seen = paused.exact_stat(paused.lookup_with_chunk(b"/f").await.unwrap()).await.unwrap();
         let file = Arc::new(OpenFile::new(&paused, &seen));
         let locked = Arc::downgrade(&file);
-        paused.write_under(None, move |_| locked.upgrade().inspect(|file| file.abandon()).is_some());
-        c.client.evict(paused.begin_locks("paused".into()).await.unwrap()).await.unwrap();
+        paused
+            .succession()
+            .write_under(None, move |_| locked.upgrade().inspect(|file| file.abandon()).is_some());
+        c.client
+            .admin()
+            .evict(paused.lock_claims().begin_locks("paused".into()).await.unwrap())
+            .await
+            .unwrap();
         file
     });
     for server in c.cluster.chunkservers().unwrap() {
@@ -322,8 +329,8 @@ fn a_former_holder_removes_nothing_until_it_has_closed_the_locked_file() {
     std::thread::scope(|scope| {
         let stopped = Paused::new(Some(worker_of(&m.process)));
         let waiting = calls.map(|call| blocked_in(scope, "request_wait", call));
-        let holder = m.runtime.block_on(m.client.locks()).unwrap()[0].holder;
-        m.runtime.block_on(m.client.evict(holder)).unwrap();
+        let holder = m.runtime.block_on(m.client.admin().locks()).unwrap()[0].holder;
+        m.runtime.block_on(m.client.admin().evict(holder)).unwrap();
         drop(stopped);
         assert_eq!(waiting.map(|call| is_eio(call.join().unwrap())), [true; 3]);
     });
@@ -349,11 +356,11 @@ fn masters_refuse_the_truncation_of_a_former_holder_that_knows_nothing() {
     let c = TestCluster::start(1, 3);
     c.runtime.block_on(async {
         c.client.write("/f", "newer").await.unwrap();
-        let holder = c.client.begin_locks("paused".into()).await.unwrap();
+        let holder = c.client.lock_claims().begin_locks("paused".into()).await.unwrap();
         let truncate =
             |length| with_ticket(Some(Arc::new(Unaware(holder))), c.client.truncate(b"/f", length));
         truncate(3).await.unwrap();
-        c.client.evict(holder).await.unwrap();
+        c.client.admin().evict(holder).await.unwrap();
         assert_eq!(truncate(0).await.unwrap_err().code(), Some(Code::ClientEnded));
         assert_eq!(c.client.read("/f").await.unwrap(), b"new");
     });
@@ -368,8 +375,8 @@ fn a_restart_does_not_hide_discarded_data_from_a_new_descriptor() {
     fs::write(m.at("f"), "old").unwrap();
     let writer = open(&m.at("f"));
     writer.lock().and_then(|()| writer.write_all_at(b"NEW", 0)).and_then(|()| writer.unlock()).unwrap();
-    let holder = m.runtime.block_on(m.client.locks()).unwrap()[0].holder;
-    m.runtime.block_on(m.client.evict(holder)).unwrap();
+    let holder = m.runtime.block_on(m.client.admin().locks()).unwrap()[0].holder;
+    m.runtime.block_on(m.client.admin().evict(holder)).unwrap();
     restart(&m.point).unwrap();
     // On a slow machine, the mount sends the data before it is evicted.
     let is_stored = m.runtime.block_on(m.client.read("/f")).unwrap() == b"NEW";
@@ -387,8 +394,8 @@ fn a_refused_write_does_not_stay_in_the_page_cache() {
     let file = open(&m.at("f"));
     file.lock().unwrap();
     assert!(fs::read(m.at("f")).unwrap() == old);
-    let holder = m.runtime.block_on(m.client.locks()).unwrap()[0].holder;
-    m.runtime.block_on(m.client.evict(holder)).unwrap();
+    let holder = m.runtime.block_on(m.client.admin().locks()).unwrap()[0].holder;
+    m.runtime.block_on(m.client.admin().evict(holder)).unwrap();
     until("the mount does not notice its eviction", || is_eio(file.sync_all()));
     assert!(is_eio(file.write_at(&[b'N'; 8192], 4096)));
     drop(file);

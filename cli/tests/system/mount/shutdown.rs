@@ -77,7 +77,7 @@ fn signals_end_mounts_and_options_count() {
     let mut m = MountedCluster::start(1, 1, &[]);
     // There is one chunkserver, and by default a file needs two.
     let policy = client::Policy { replication: Some(1), ..Default::default() };
-    m.runtime.block_on(m.client.set_policy(b"/", policy)).unwrap();
+    m.runtime.block_on(m.client.admin().set_policy(b"/", policy)).unwrap();
     let impatient = m.again("impatient", &["-o", "relatime,users,x-systemd.automount,wait=3"]);
     fs::write(m.at("f"), b"kept").unwrap();
     let length = |path: &str| {

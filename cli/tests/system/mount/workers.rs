@@ -13,7 +13,7 @@ use std::thread::{Scope, ScopedJoinHandle};
 pub fn small_cluster(args: &[&str]) -> MountedCluster {
     let m = MountedCluster::start(1, 1, args);
     let policy = client::Policy { replication: Some(1), ..Default::default() };
-    m.runtime.block_on(m.client.set_policy(b"/", policy)).unwrap();
+    m.runtime.block_on(m.client.admin().set_policy(b"/", policy)).unwrap();
     m
 }
 

@@ -25,7 +25,7 @@ fn a_program_that_reads_does_not_take_the_error_of_the_one_that_writes() {
         // The file stays open, and so does its chunk. Behind a sealed one, the write itself would be refused.
         let mut writer = File::create(&file).unwrap();
         writer.write_all(b"x").and_then(|()| writer.sync_all()).unwrap();
-        m.runtime.block_on(m.client.set_quota(format!("/{name}").as_bytes(), none)).unwrap();
+        m.runtime.block_on(m.client.admin().set_quota(format!("/{name}").as_bytes(), none)).unwrap();
         let open = || OpenOptions::new().read(true).write(true).open(&file).unwrap();
         let is_told = |file: &File| match file.sync_all() {
             Ok(()) => false,
@@ -56,7 +56,7 @@ fn a_write_that_fits_only_in_part_returns_how_much_was_written() {
         let m = MountedDirectory::new(options);
         let limit = |bytes| {
             let quota = Quota { bytes: Some(bytes), ..Default::default() };
-            m.runtime.block_on(m.client.set_quota(&m.path(""), quota)).unwrap();
+            m.runtime.block_on(m.client.admin().set_quota(&m.path(""), quota)).unwrap();
         };
         limit(100_000);
         let file =
@@ -85,7 +85,7 @@ fn a_durable_append_does_not_get_the_error_of_another_program() {
     for (options, flags) in [(&[][..], libc::O_SYNC), (&["--strict"], 0)] {
         let m = MountedDirectory::new(options);
         let quota = Quota { bytes: Some(1000), ..Default::default() };
-        m.runtime.block_on(m.client.set_quota(&m.path(""), quota)).unwrap();
+        m.runtime.block_on(m.client.admin().set_quota(&m.path(""), quota)).unwrap();
         fs::write(m.at("log"), b"one\n").unwrap();
         let open = |flags| OpenOptions::new().write(true).custom_flags(flags).open(m.at("log")).unwrap();
         let mut appender = open(flags | libc::O_APPEND);

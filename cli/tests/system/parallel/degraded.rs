@@ -42,7 +42,7 @@ fn a_degraded_stream_decodes_at_the_client_until_its_chunk_changes() {
         let chunks = code(&c.client, FILE).await;
         c.client.truncate(FILE.as_bytes(), coded as u64).await.unwrap();
         c.client.appender(FILE.as_bytes()).await.unwrap().append(b"more").await.unwrap();
-        c.client.take_snapshot(b"/archive", b"s").await.unwrap();
+        c.client.admin().take_snapshot(b"/archive", b"s").await.unwrap();
         chunks
     });
     assert_eq!(chunks.len(), 1);
@@ -79,7 +79,7 @@ fn a_degraded_stream_decodes_at_the_client_until_its_chunk_changes() {
     }
     c.runtime.block_on(async {
         c.cluster.wait_until_healthy().await.unwrap();
-        c.client.delete_snapshot(b"/archive", b"s").await.unwrap();
+        c.client.admin().delete_snapshot(b"/archive", b"s").await.unwrap();
         // The stream has not requested all of the chunk yet, so it gets its end from the stores.
         data[coded - 3..coded].copy_from_slice(b"new");
         c.client.write_at(FILE.as_bytes(), coded as u64 - 3, b"new").await.unwrap();

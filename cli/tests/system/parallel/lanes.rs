@@ -60,7 +60,7 @@ fn read_frame(stream: &mut TcpStream) -> (Header, Vec<u8>, Vec<u8>) {
 
 /// Connects by TCP, on which a closed cluster keeps TLS. The library would hide a loss by its retries.
 fn connect(c: &TestCluster, store: StoreId) -> TcpStream {
-    let stores = c.runtime.block_on(c.client.stores()).unwrap();
+    let stores = c.runtime.block_on(c.client.admin().stores()).unwrap();
     let info = stores.iter().find(|info| info.store == store).unwrap();
     let mut stream = TcpStream::connect(info.addr).unwrap();
     if let Some(with) = c.cluster.client_config().unwrap().credentials.get() {
@@ -184,7 +184,7 @@ fn a_lane_that_hangs_costs_its_store_the_lease() {
     let c = TestCluster::start_with(1, 3, "lanes = 2\n");
     let store = c.cluster.store("cs1").unwrap().unwrap();
     let down = || -> Vec<StoreId> {
-        let stores = c.runtime.block_on(c.client.stores()).unwrap();
+        let stores = c.runtime.block_on(c.client.admin().stores()).unwrap();
         stores.iter().filter(|info| !info.up).map(|info| info.store).collect()
     };
     let threads = std::fs::read_dir(format!("/proc/{}/task", c.cluster.worker_pid("cs1").unwrap())).unwrap();

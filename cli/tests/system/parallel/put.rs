@@ -18,7 +18,7 @@ fn a_put_keeps_four_chains_busy_and_names_only_a_complete_file() {
     let c = TestCluster::start(1, 4);
     // A window of at most 32 MiB could not span four such chunks if they were written in order.
     let policy = Policy { replication: Some(1), chunk_bytes: Some(16 * MIB), ..Policy::default() };
-    c.runtime.block_on(c.client.set_policy(b"/", policy)).unwrap();
+    c.runtime.block_on(c.client.admin().set_policy(b"/", policy)).unwrap();
     // The period is no divisor of a block, so a misplaced block differs.
     let mut data = seeded(MIB as usize + 7, 1).repeat(112);
     let length = data.len() as u64;

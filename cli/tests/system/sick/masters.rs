@@ -21,7 +21,7 @@ fn an_outage_has_an_age_and_becomes_an_event_although_all_masters_were_killed() 
     masters.iter().for_each(|name| c.cluster.kill(name).unwrap());
     c.cluster.start("m1").unwrap();
     within(HANG, || {
-        let problems = c.runtime.block_on(c.client.health_report()).unwrap().problems;
+        let problems = c.runtime.block_on(c.client.admin().health_report()).unwrap().problems;
         let is_old = problems.iter().any(|problem| problem.code == "NO_MAJORITY" && problem.ms >= 13_000);
         ensure(is_old, || format!("{problems:?}"))
     });
@@ -40,8 +40,8 @@ fn an_outage_has_an_age_and_becomes_an_event_although_all_masters_were_killed() 
 #[test]
 fn the_servers_of_a_host_are_announced_and_ended_together_or_not_at_all() {
     let c = TestCluster::start(3, 3);
-    let host = c.runtime.block_on(c.client.stores()).unwrap()[0].addr.ip().to_string();
-    let announced = || c.runtime.block_on(c.client.planned_stops()).unwrap().len();
+    let host = c.runtime.block_on(c.client.admin().stores()).unwrap()[0].addr.ip().to_string();
+    let announced = || c.runtime.block_on(c.client.admin().planned_stops()).unwrap().len();
 
     // The cluster can spare each server alone, but all of them share this host.
     let said = text(&c, &["admin", "maintenance", &host]);

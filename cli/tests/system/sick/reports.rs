@@ -17,7 +17,7 @@ const ROUNDS: u64 = 30;
 async fn first_chunk(client: &Client, path: &[u8]) -> ChunkConfig {
     let file = client.lookup(path).await.unwrap().file;
     let handle = client.layout(file).await.unwrap().chunks()[0].config.handle;
-    client.config(handle).await.unwrap()
+    client.admin().config(handle).await.unwrap()
 }
 
 /// Sends both kinds of report for each secondary, and returns the codes of the refusals.
@@ -73,7 +73,7 @@ fn false_reports_move_only_writable_chunks_and_harm_no_data() {
     let run =
         |liar: &ClientFile, path: &str| c.runtime.block_on(write_beside(&c.client, liar, path.as_bytes()));
     let warning = |viewer: &Client| {
-        let report = c.runtime.block_on(viewer.health_report()).unwrap();
+        let report = c.runtime.block_on(viewer.admin().health_report()).unwrap();
         report.problems.into_iter().find(|problem| problem.code == "STORE_UNREACHABLE")
     };
 
@@ -83,7 +83,7 @@ fn false_reports_move_only_writable_chunks_and_harm_no_data() {
 
     assert_eq!(run(&reader, "/own/read"), (0, vec![Code::NoRight; 2]));
     assert_eq!(run(&tenant, "/own/written"), (2, vec![Code::Frozen; 2]));
-    let stores = c.runtime.block_on(c.client.stores()).unwrap();
+    let stores = c.runtime.block_on(c.client.admin().stores()).unwrap();
     assert!(stores.iter().all(|store| store.up && !store.doubted), "{stores:?}");
 
     // The administrator learns who has reported, but a limited client does not.

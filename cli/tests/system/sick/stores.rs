@@ -17,7 +17,7 @@ fn a_chunkserver_without_descriptors_says_so_and_returns_by_itself() {
     c.ok(&["admin", "accept-size"]);
     c.ok(&["append", "/file", "one"]);
     let store = c.cluster.store("cs1").unwrap().unwrap();
-    let stores = c.runtime.block_on(c.client.stores()).unwrap();
+    let stores = c.runtime.block_on(c.client.admin().stores()).unwrap();
     let addr = stores.iter().find(|info| info.store == store).unwrap().addr;
     let worker = Pid::from_raw(c.cluster.worker_pid("cs1").unwrap() as i32).unwrap();
     let limit = |files| {

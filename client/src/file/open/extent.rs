@@ -28,7 +28,7 @@ impl OpenFile {
         let layout = state.layout.take();
         state.appender = None;
         state.emptied_at = None;
-        self.client.forget_mtime(self.file).await;
+        self.client.write_reports().forget_mtime(self.file).await;
         state.bump_version();
 
         // The file usually has the same chunks as when it was opened a moment ago.

@@ -156,7 +156,7 @@ impl OpenFile {
         state.keeps_mtime = true;
         state.emptied_at = None;
         // The state stays locked, so that the time of a later write is not forgotten, too.
-        self.client.forget_mtime(self.file).await;
+        self.client.write_reports().forget_mtime(self.file).await;
     }
 
     /// Calls `forget_time`, and then runs `change`, which sets the file's mtime. If `change` fails, earlier
@@ -195,7 +195,7 @@ impl OpenFile {
         let Ok(state) = self.state.try_lock() else { return };
         let last = state.layout.as_ref().and_then(|layout| layout.chunks().last());
         if let Some(last) = last.filter(|_| state.is_flushed()) {
-            self.client.seal_later(self.file, &last.config);
+            self.client.seals().seal_later(self.file, &last.config);
         }
     }
 
@@ -211,7 +211,7 @@ impl OpenFile {
         let overwrote = std::mem::take(&mut state.has_overwrites);
 
         let reported = match (overwrote, has_time) {
-            (true, true) => self.client.send_reports().await,
+            (true, true) => self.client.write_reports().send().await,
             // Other clients learn only from the change time that their cached data is out of date.
             // The report covers the writes of all programs, so it does not end with this call.
             (true, false) => with_ticket(None, self.client.change(inode_path(self.file), Changes::default()))

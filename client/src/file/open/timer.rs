@@ -131,7 +131,7 @@ impl OpenFile {
             Ok(_) if needs_change => {
                 self.client.change(inode_path(self.file), Changes::default()).await.map(drop)
             }
-            Ok(_) => self.client.send_reports().await,
+            Ok(_) => self.client.write_reports().send().await,
             Err(error) => Err(error.clone()),
         };
         if let Ok(receipt) = queued

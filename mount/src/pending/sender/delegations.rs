@@ -117,7 +117,7 @@ impl WriteBehindSender {
         } else {
             DelegationRequest::Delegate { holder, directory }
         };
-        let (attr, policy, quota) = match self.client.delegation(request).await.ok()?? {
+        let (attr, policy, quota) = match self.client.delegations().delegation(request).await.ok()?? {
             DelegationReply::Delegated { attr, policy } => (attr, policy, None),
             DelegationReply::DelegatedUnderQuota { attr, policy, quota } => (attr, policy, quota),
             DelegationReply::Reserved { .. } | DelegationReply::Recalls(_) => return None,
@@ -133,7 +133,7 @@ impl WriteBehindSender {
             Err(_) => {
                 let request =
                     DelegationRequest::Return { holder, directories: vec![directory], recalled: false };
-                let _ = self.client.delegation(request).await;
+                let _ = self.client.delegations().delegation(request).await;
                 None
             }
         }

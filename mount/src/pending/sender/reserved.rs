@@ -28,7 +28,9 @@ impl WriteBehindSender {
         let losses = self.core().losses();
         let near = String::new();
         let request = DelegationRequest::Reserve { holder, numbers, files: 0, like: FileId::ROOT, near };
-        if let Some(DelegationReply::Reserved { first, .. }) = self.client.delegation(request).await? {
+        if let Some(DelegationReply::Reserved { first, .. }) =
+            self.client.delegations().delegation(request).await?
+        {
             let mut core = self.core();
             if core.losses() == losses {
                 core.add_numbers(first, numbers);
@@ -84,7 +86,7 @@ impl WriteBehindSender {
             DelegationRequest::Reserve { holder, numbers: 0, files: RESERVED_FILES_MAX, like, near };
 
         if let Some(DelegationReply::Reserved { files, chunk_bytes, .. }) =
-            self.client.delegation(request).await?
+            self.client.delegations().delegation(request).await?
         {
             let since = Instant::now();
             let reserved = files.into_iter().map(|(file, chunk)| FileReservation {

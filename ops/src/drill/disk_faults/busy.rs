@@ -111,8 +111,8 @@ async fn run_round(cluster: &mut Cluster, disks: &[LoopDisk], outcome: &mut Outc
 
 async fn set_replication(client: &Client, replicas: u8) -> anyhow::Result<()> {
     let policy = Policy { replication: Some(replicas), ..Policy::default() };
-    client.set_policy(REPAIRED_DIR.as_bytes(), policy).await?;
-    client.apply_policy_to_existing(REPAIRED_DIR.as_bytes()).await?;
+    client.admin().set_policy(REPAIRED_DIR.as_bytes(), policy).await?;
+    client.admin().apply_policy_to_existing(REPAIRED_DIR.as_bytes()).await?;
     Ok(())
 }
 
@@ -170,7 +170,7 @@ async fn repair_under_load(
         load.check()?;
         let lost = sum_of_stores(cluster, &STORE_SESSIONS_LOST)?;
         ensure!(lost == 0, "stores with healthy disks have lost {lost} leases");
-        for info in client.stores().await? {
+        for info in client.admin().stores().await? {
             ensure!(info.up && !info.doubted, "{} is down or suspected, but its disk is healthy", info.store);
         }
         replicas.check(client).await?;
@@ -220,7 +220,7 @@ async fn hang(disk: &LoopDisk, victim: StoreId, client: &Client) -> anyhow::Resu
     let began = Instant::now();
     let mut left_after = None;
     while began.elapsed() < HANG_TIME {
-        for info in client.stores().await?.iter().filter(|info| !info.up) {
+        for info in client.admin().stores().await?.iter().filter(|info| !info.up) {
             ensure!(info.store == victim, "{} is down, but only the disk of {victim} hangs", info.store);
             left_after = left_after.or(Some(began.elapsed()));
         }

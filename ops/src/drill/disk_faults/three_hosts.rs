@@ -111,7 +111,8 @@ async fn wait_for(what: &str, holds: impl AsyncFn() -> anyhow::Result<bool>) -> 
 
 async fn wait_for_six_disks(client: &Client) -> anyhow::Result<()> {
     wait_for("three servers have two disks each", async || {
-        let up: Vec<StoreInfo> = client.stores().await?.into_iter().filter(|store| store.up).collect();
+        let up: Vec<StoreInfo> =
+            client.admin().stores().await?.into_iter().filter(|store| store.up).collect();
         let is_pair = |store: &StoreInfo| {
             let own = up.iter().filter(|other| other.server == store.server);
             own.filter(|other| other.addr.ip() == store.addr.ip()).count() == DISKS.len()
@@ -124,13 +125,13 @@ async fn wait_for_six_disks(client: &Client) -> anyhow::Result<()> {
 
 /// Returns the number of files. The masters have to say beforehand that a lost disk would not fit into the other.
 async fn fill(client: &Client) -> anyhow::Result<u64> {
-    let total = client.space(b"/").await?.context("the masters know no space")?.total;
+    let total = client.admin().space(b"/").await?.context("the masters know no space")?.total;
     let files = total * FULL_PERCENT / 100 / (FILE_BLOCKS << 20);
     for n in 0..files {
         put_blocks(client, &path(n), n, FILE_BLOCKS).await?;
     }
     wait_for("the masters foresee the lack of space", async || {
-        let stores = vec![client.stores().await?[0].store];
+        let stores = vec![client.admin().stores().await?[0].store];
         let disk = client.admin().what_if(Absence { stores, masters: vec![] }).await?;
         Ok(disk.is_harmless() && matches!(disk.repair, RepairOutlook::NoSpace { .. }))
     })
@@ -164,7 +165,9 @@ async fn lose_disk(cluster: &Cluster, client: &Client, trash: &[ChunkHandle]) ->
     .await?;
     wait_for("the trash has left the third host", async || {
         for handle in trash {
-            if client.explain(*handle).await.context("look for a deleted file")?.config.members.len() != 2 {
+            if client.admin().explain(*handle).await.context("look for a deleted file")?.config.members.len()
+                != 2
+            {
                 return Ok(false);
             }
         }
@@ -172,19 +175,20 @@ async fn lose_disk(cluster: &Cluster, client: &Client, trash: &[ChunkHandle]) ->
     })
     .await?;
 
-    let free = client.space(b"/").await?.context("the masters know no space")?.free;
+    let free = client.admin().space(b"/").await?.context("the masters know no space")?.free;
     ensure!(free >= FILE_BLOCKS << 20, "only {free} bytes count as free, although two hosts have space");
     put_blocks(client, b"/meanwhile", 0, FILE_BLOCKS).await.context("store a file")?;
     Ok(())
 }
 
 async fn replace_disk(cluster: &Cluster, client: &Client) -> anyhow::Result<()> {
-    let failed = client.stores().await?.into_iter().find(|store| !store.up).context("no store is down")?;
+    let failed =
+        client.admin().stores().await?.into_iter().find(|store| !store.up).context("no store is down")?;
     timeline::mark_recovery(MarkKind::Step, "the disk is replaced");
     std::fs::create_dir(disk(cluster, 2, 1))?;
     wait_for_six_disks(client).await?;
     wait_until_repaired(client).await?;
-    Ok(client.forget_store(failed.store).await?)
+    Ok(client.admin().forget_store(failed.store).await?)
 }
 
 async fn swap_disks(cluster: &mut Cluster, client: &Client) -> anyhow::Result<()> {

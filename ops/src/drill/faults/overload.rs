@@ -129,7 +129,7 @@ async fn run_streams(
 async fn check_stores(cluster: &Cluster, admin: &Client) -> anyhow::Result<()> {
     let lost = sum_of_stores(cluster, &STORE_SESSIONS_LOST)?;
     ensure!(lost == 0, "stores that were only busy have lost {lost} leases");
-    for info in admin.stores().await? {
+    for info in admin.admin().stores().await? {
         ensure!(info.up && !info.doubted, "{} is down or suspected, but it was only busy", info.store);
     }
 

@@ -269,7 +269,7 @@ impl Round<'_> {
         let began = Instant::now();
         loop {
             let problems =
-                self.client.health_report().await.context("ask for the cluster's health")?.problems;
+                self.client.admin().health_report().await.context("ask for the cluster's health")?.problems;
             let blames_disk = problems.iter().any(|problem| problem.is(ProblemCode::DiskFailed));
             let with_code = problems.iter().filter(|problem| problem.is(code));
             let found = with_code.flat_map(|problem| &problem.items).find(|item| item.contains(subject));
@@ -297,7 +297,7 @@ impl Round<'_> {
     }
 
     async fn store_info(&self) -> anyhow::Result<StoreInfo> {
-        let stores = self.client.stores().await?;
+        let stores = self.client.admin().stores().await?;
         let info = stores.iter().find(|info| info.store == self.store);
         info.cloned().with_context(|| format!("the masters do not know {}", self.store))
     }

@@ -64,14 +64,14 @@ impl Stampede<'_> {
         let mut modest =
             Modest { client: Client::connect(self.cluster.client_config()?).await?, dir, files: 0 };
         let crowd = Crowd::start(self.cluster.client_config()?, &modest.dir).await?;
-        let term = self.admin.status().await?.term;
+        let term = self.admin.admin().status().await?.term;
         let lost_before = sum_of_stores(self.cluster, &STORE_SESSIONS_LOST)?;
 
         self.limit_masters()?;
         outcome.add_wait_before_fault("metadata", modest.work_for(LOAD_TIME).await?);
         let lost = sum_of_stores(self.cluster, &STORE_SESSIONS_LOST)? - lost_before;
         ensure!(lost == 0, "the stores have lost {lost} leases, although the leader was only busy");
-        ensure!(self.admin.status().await?.term == term, "the load has caused an election");
+        ensure!(self.admin.admin().status().await?.term == term, "the load has caused an election");
 
         self.interrupt_majority().await?;
         outcome.add_wait_after_fault("metadata", modest.work_for(LOAD_TIME).await?);
@@ -152,7 +152,7 @@ impl Crowd {
         }
 
         let greedy = Client::connect(config).await?;
-        let holder = greedy.begin_locks("stampede".into()).await?;
+        let holder = greedy.lock_claims().begin_locks("stampede".into()).await?;
         tasks.spawn(keep_locks(greedy.clone(), holder, is_stopped.clone()));
         for _ in 0..LISTERS {
             tasks.spawn(list_files(greedy.clone(), is_stopped.clone()));
@@ -195,8 +195,12 @@ async fn list_files(client: Client, is_stopped: Arc<AtomicBool>) -> anyhow::Resu
 async fn keep_locks(client: Client, holder: ClientId, is_stopped: Arc<AtomicBool>) -> anyhow::Result<u64> {
     let lease = Duration::from_millis(common::limits::LOCK_LEASE_MS);
     while !is_stopped.load(Ordering::Relaxed) {
-        client.recalls(holder, Instant::now() + lease).await.context("renew the lease of the locks")?;
+        client
+            .lock_claims()
+            .recalls(holder, Instant::now() + lease)
+            .await
+            .context("renew the lease of the locks")?;
     }
-    client.end_locks(holder).await?;
+    client.lock_claims().end_locks(holder).await?;
     Ok(0)
 }

@@ -523,7 +523,7 @@ impl Program {
         // Without a sync, the snapshot could contain recent writes or not.
         self.open.iter().try_for_each(|open| open.file.sync_all())?;
         let path = format!("/{}", self.directory).into_bytes();
-        self.runtime.block_on(self.client.take_snapshot(&path, name.as_bytes()))?;
+        self.runtime.block_on(self.client.admin().take_snapshot(&path, name.as_bytes()))?;
         let held = self.names.iter().map(|(name, id)| (name.clone(), self.files[*id].bytes.clone()));
         self.snapshots.insert(name, held.collect());
         Ok(())
@@ -531,7 +531,7 @@ impl Program {
 
     fn delete_snapshot(&self, name: &str) -> anyhow::Result<()> {
         let path = format!("/{}", self.directory).into_bytes();
-        Ok(self.runtime.block_on(self.client.delete_snapshot(&path, name.as_bytes()))?)
+        Ok(self.runtime.block_on(self.client.admin().delete_snapshot(&path, name.as_bytes()))?)
     }
 
     fn verify_snapshot_file(&mut self) -> anyhow::Result<()> {
