@@ -141,7 +141,7 @@ fn emit_other_tables(state: &Metadata, out: &mut Sink<Part>) -> Result<(), Stopp
     let locks = state.sharing().locks().tables();
 
     parts(rows_of(namespace.tree().policies()), Part::Policies, out)?;
-    parts(rows_of(namespace.quotas()), Part::Quotas, out)?;
+    parts(rows_of(namespace.quotas().limits()), Part::Quotas, out)?;
     parts(rows_of(&**namespace.file_policies()), Part::FilePolicies, out)?;
     parts(rows_of(&chunks.sets), Part::ReplicaSets, out)?;
     parts(rows_of(&stores.records), Part::Stores, out)?;

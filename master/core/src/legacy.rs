@@ -49,7 +49,7 @@ pub fn trash_to_delete_early_v13(contents: Contents, budget: usize, claimed_ns: 
             break;
         }
         before = Some(key.0 + 1);
-        if !contents.namespace.is_extra_link(*key) {
+        if !contents.namespace.trash().is_extra_link(contents.namespace.tree(), *key) {
             wanted = wanted.saturating_sub(contents.namespace.tree().subtree_totals(key.1).bytes);
         }
     }

@@ -82,7 +82,7 @@ impl Metadata {
             self.namespace.tree_mut().clear_changed();
         }
         let reply = self.dispatch(entry);
-        self.namespace.settle_ledger(self.step);
+        self.namespace.quotas_mut().settle_ledger(self.step);
         self.sharing.remember_changes(self.step, &self.namespace, entry.command.author(), next);
         self.namespace.tree_mut().clear_changed();
         self.journal.count_entry(&reply);

@@ -17,6 +17,7 @@ pub(crate) mod requests;
 pub(crate) mod snapshots;
 pub(crate) mod writes;
 
+use crate::state::namespace::quota::Quotas;
 use crate::{History, Namespace, Sharing, Storage};
 
 /// Clones of the owners that a mutation can change, to undo it.
@@ -37,8 +38,8 @@ impl Savepoint {
         }
     }
 
-    fn namespace(&self) -> &Namespace {
-        &self.namespace
+    fn quotas(&self) -> Quotas<'_> {
+        self.namespace.quotas()
     }
 
     fn restore(

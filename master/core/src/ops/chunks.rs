@@ -96,7 +96,7 @@ impl ChunkOps<'_> {
         room: FillLimit,
     ) -> Answer<ChunkHandle> {
         let policy = self.namespace.stamp_of(self.namespace.tree(), id).clone();
-        self.namespace.check_inode_quotas(self.step, id, demand)?;
+        self.namespace.quotas().check_inode(self.step, id, demand)?;
         self.storage.new_chunk(self.step, id, &policy, hint, room)
     }
 
@@ -187,7 +187,7 @@ impl ChunkOps<'_> {
         if missing > 0 {
             // Only the primary knows how long an open chunk is.
             require_sealed(!self.namespace.tree().inodes()[&id].has_open_chunk)?;
-            self.namespace.may_grow(self.step, id, Totals::of_bytes(missing))?;
+            self.namespace.quotas().check_growth(self.step, id, Totals::of_bytes(missing))?;
             self.namespace.push_part(self.step, id, ChunkHandle::HOLE, missing);
             self.namespace.tree_mut().touch(id, now, now);
         }

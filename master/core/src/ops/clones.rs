@@ -121,7 +121,7 @@ impl CloneOps<'_> {
             let about = format!("the file has {} bytes, not {at}", body.length());
             return Err(Refusal::new(Code::WrongChunkIndex, about));
         }
-        self.namespace.may_grow(self.step, file, Totals::of_bytes(length))
+        self.namespace.quotas().check_growth(self.step, file, Totals::of_bytes(length))
     }
 
     fn contents(&self) -> Contents<'_> {

@@ -56,13 +56,13 @@ impl DelegationOps<'_> {
             }
             DelegationRequest::Delegate { directory, .. } => {
                 let (attr, policy) =
-                    self.delegate(holder, *directory, self.namespace.nearest_quota(*directory).is_none())?;
+                    self.delegate(holder, *directory, self.namespace.quotas().nearest(*directory).is_none())?;
                 Ok(MasterReply::Delegation(DelegationReply::Delegated { attr, policy }))
             }
             DelegationRequest::DelegateUnderQuota { directory, .. } => {
                 let (attr, policy) =
                     self.delegate(holder, *directory, self.has_quota_headroom(*directory))?;
-                let quota = self.namespace.nearest_quota(*directory);
+                let quota = self.namespace.quotas().nearest(*directory);
                 let quota = quota.filter(|quota| by.is_none_or(|by| self.trees().is_within(by.root, *quota)));
                 Ok(MasterReply::Delegation(DelegationReply::DelegatedUnderQuota { attr, policy, quota }))
             }
@@ -77,7 +77,7 @@ impl DelegationOps<'_> {
                     // root, which always apply.
                     files
                         .iter()
-                        .for_each(|(file, _)| self.namespace.charge_to_quotas(self.step, *file, by.root));
+                        .for_each(|(file, _)| self.namespace.quotas_mut().charge(self.step, *file, by.root));
                 }
                 Ok(reply)
             }

@@ -74,7 +74,9 @@ impl ExpiryOps<'_> {
         let Some(inode) = self.namespace.tree().inodes().get(&file).cloned() else {
             return self.namespace.take_from_trash((at, file));
         };
-        if self.step.has(Feature::TrashKeepsNames) && self.namespace.is_extra_link((at, file)) {
+        if self.step.has(Feature::TrashKeepsNames)
+            && self.namespace.trash().is_extra_link(self.namespace.tree(), (at, file))
+        {
             return self.namespace.take_from_trash((at, file));
         }
         if self.namespace.unnamed().contains(file) {
@@ -92,7 +94,7 @@ impl ExpiryOps<'_> {
             let now = if !self.step.has(Feature::LimitedClients) { inode.mtime_ns } else { now };
             if !self.namespace.tree_mut().unlink(file, &name, now).1 {
                 self.namespace.record_orphan_root(self.access, child, file);
-                self.namespace.charge_to_quotas(self.step, child, file);
+                self.namespace.quotas_mut().charge(self.step, child, file);
                 self.namespace.trash_mut().mark_for_deletion(child);
             }
             return;

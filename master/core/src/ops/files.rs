@@ -4,7 +4,7 @@ use crate::ops::chunks::{ChunkOps, require_sealed};
 use crate::ops::names::NameOps;
 use crate::ops::permissions;
 use crate::ops::snapshots::SnapshotOps;
-use crate::state::namespace::quota::admission::QuotaDemand;
+use crate::state::namespace::quota::admission::{QuotaDemand, attribute_cost};
 use crate::state::namespace::quota::credit::Destination;
 use crate::state::namespace::unnamed::UnnamedReason;
 use crate::state::storage::placement::PlacementHint;
@@ -52,7 +52,7 @@ impl FileOps<'_> {
             Some(id) => id,
             None => {
                 let more = if chunk.is_some() { Totals::NEW_FILE } else { Totals::of_entries(1) };
-                self.namespace.within_quotas(self.step, parent, Totals::NOTHING, more, |_| false)?;
+                self.namespace.quotas().check_change(self.step, parent, Totals::NOTHING, more, |_| false)?;
                 let inode = Inode::file(permissions(mode), now, 0)
                     .with_owner(owner, &self.namespace.tree().inodes()[&parent]);
                 let policy = self.namespace.tree().policy_of(parent);
@@ -78,14 +78,14 @@ impl FileOps<'_> {
         let policy = self.namespace.stamp_for_put(self.step, path)?;
         let route = route(path)?;
         let destination = Destination::new(self.namespace.tree(), route.from, &route.names);
-        self.namespace.check_new_put_quotas(self.step, &destination, announced.unwrap_or(0))?;
+        self.namespace.quotas().check_new_put(self.step, &destination, announced.unwrap_or(0))?;
         let id = self.chunk_ops().new_file_with_chunk(Inode::file(0o600, now, 0), policy, chunk)?;
         self.namespace.unnamed_mut().put(
             id,
             self.step.clock_ns,
             announced.map_or(UnnamedReason::Upload, |_| UnnamedReason::Put),
         );
-        self.namespace.charge_put(self.step, id, destination, announced.unwrap_or(0));
+        self.namespace.quotas_mut().charge_put(self.step, id, destination, announced.unwrap_or(0));
         self.namespace.on_writer_seen(self.step, id);
         self.lookup().attr_and_last_chunk(id)
     }
@@ -117,14 +117,13 @@ impl FileOps<'_> {
         let old = self.namespace.tree().child(parent, &name);
         require_at(old.is_none_or(|old| !self.namespace.tree().is_directory(old)), Code::IsADirectory, path)?;
 
-        let minus = old.map_or(Totals::NOTHING, |old| self.namespace.quota_cost(self.step, old));
+        let minus = old.map_or(Totals::NOTHING, |old| self.namespace.quotas().cost(self.step, old));
         let keeps = self.step.has(Feature::KeepAttributes) && mode & KEEP_ATTRIBUTES != 0;
         let rewritten = old.filter(|old| keeps && self.namespace.tree().file(*old).is_some());
         let counted_in = rewritten.map_or(parent, |old| self.namespace.tree().inodes()[&old].parent);
         let attributes = rewritten.filter(|old| self.namespace.tree().has_xattrs(*old)).unwrap_or(file);
-        let attributes =
-            self.namespace.attribute_cost(self.step, self.namespace.tree().attribute_bytes(attributes));
-        self.namespace.check_name_quotas(
+        let attributes = attribute_cost(self.step, self.namespace.tree().attribute_bytes(attributes));
+        self.namespace.quotas().check_name(
             self.step,
             file,
             counted_in,
@@ -181,7 +180,7 @@ impl FileOps<'_> {
         let last_chunk = file.parts().last().and_then(|part| self.storage.chunks().get(&part.handle));
         require_sealed(last_chunk.is_none_or(|chunk| chunk.sealed))?;
         let more = length.saturating_sub(file.length());
-        self.namespace.may_grow(self.step, id, Totals::of_bytes(more))?;
+        self.namespace.quotas().check_growth(self.step, id, Totals::of_bytes(more))?;
 
         let file = self.namespace.tree().file(id).expect("just seen");
         let mut start = 0;

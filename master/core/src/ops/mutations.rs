@@ -50,7 +50,7 @@ impl Mutations<'_> {
         // a clone for the rollback. Clone only then: while a clone exists, each write must copy shared nodes.
         let undoes = self.step.has(Feature::RefusalsChangeNothing)
             && change.paths.iter().any(|used| self.namespace.makes_parents(used));
-        let moves_links = self.namespace.may_move_links(self.step, mutation, &change);
+        let moves_links = self.namespace.quotas().may_move_links(self.step, mutation, &change);
         let has_steps = matches!(mutation, Mutation::SetPolicies { .. });
         let before = (undoes || moves_links || has_steps)
             .then(|| Savepoint::of(self.namespace, self.storage, self.history, self.sharing));
@@ -59,9 +59,9 @@ impl Mutations<'_> {
             let sender = entry.command.request().map(|request| request.client);
             let disturbed = self.transfers().admit(sender, by, mutation, &change)?;
             let reply = self.try_mutate(entry, mutation, by)?;
-            self.namespace.reassign_links(
+            self.namespace.quotas_mut().reassign_links(
                 self.step,
-                before.as_ref().filter(|_| moves_links).map(Savepoint::namespace),
+                before.as_ref().filter(|_| moves_links).map(Savepoint::quotas),
                 &change,
             )?;
             disturbed.into_iter().for_each(|directory| self.history.retention_mut().disturb(directory));
@@ -214,7 +214,7 @@ impl Mutations<'_> {
                 self.namespace.set_erasure_policy(self.step, self.storage, path, *policy)
             }
             Mutation::SetQuota { path, quota } => {
-                self.namespace.set_quota(self.step, path, quota)?;
+                self.namespace.quotas_mut().set(self.step, path, quota)?;
                 self.trees().usage_of(path).map(MasterReply::Usage)
             }
             Mutation::EmptyTrash { before_ns } => {

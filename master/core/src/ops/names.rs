@@ -45,7 +45,8 @@ impl NameOps<'_> {
     ) -> Answer<MasterReply> {
         let (parent, name) = self.namespace.parent_of(self.step, path, false, now)?;
         require_at(self.namespace.tree().child(parent, &name).is_none(), Code::Exists, path)?;
-        self.namespace.within_quotas(self.step, parent, Totals::NOTHING, Totals::of_entries(1), |_| false)?;
+        let more = Totals::of_entries(1);
+        self.namespace.quotas().check_change(self.step, parent, Totals::NOTHING, more, |_| false)?;
         let inode = inode.with_owner(owner, &self.namespace.tree().inodes()[&parent]);
         let id = match id {
             Some(id) => {
@@ -116,15 +117,17 @@ impl NameOps<'_> {
             self.namespace.tree().check_sticky_bit(user, to_parent, old, to)?;
         }
 
-        let minus = old.map_or(Totals::NOTHING, |old| self.namespace.quota_cost(self.step, old));
+        let minus = old.map_or(Totals::NOTHING, |old| self.namespace.quotas().cost(self.step, old));
         // `reassign_links` checks the quotas for a file with several names.
         let plus = if self.namespace.tree().link_count(id) == 1 {
-            self.namespace.quota_cost(self.step, id)
+            self.namespace.quotas().cost(self.step, id)
         } else {
             Totals::NOTHING
         };
         let above: Vec<FileId> = self.namespace.tree().upwards(from_parent).collect();
-        self.namespace.within_quotas(self.step, to_parent, minus, plus, |dir| above.contains(&dir))?;
+        self.namespace
+            .quotas()
+            .check_change(self.step, to_parent, minus, plus, |dir| above.contains(&dir))?;
 
         if let Some(old) = old {
             match (&self.namespace.tree().inodes()[&old].body, self.namespace.tree().is_directory(id)) {
@@ -153,12 +156,12 @@ impl NameOps<'_> {
         require_at(self.namespace.tree().child(parent, &name).is_none(), Code::Exists, to)?;
         match self.namespace.tree().link_count(id) {
             0 if !self.namespace.unnamed().can_be_named(id) => return refuse(Code::NotFound, from),
-            0 => self.namespace.check_name_quotas(
+            0 => self.namespace.quotas().check_name(
                 self.step,
                 id,
                 parent,
                 Totals::NOTHING,
-                self.namespace.quota_cost(self.step, id),
+                self.namespace.quotas().cost(self.step, id),
             )?,
             LINKS_MAX.. => return refuse(Code::TooManyLinks, from),
             _ => {}
@@ -193,7 +196,7 @@ impl NameOps<'_> {
         self.sharing.delegations_mut().take(old);
         if !named {
             self.namespace.record_orphan_root(self.access, old, parent);
-            self.namespace.charge_to_quotas(self.step, old, parent);
+            self.namespace.quotas_mut().charge(self.step, old, parent);
         }
         (old, named)
     }
@@ -249,7 +252,7 @@ impl NameOps<'_> {
         // For a hard link, the path starts at its directory, which decides which limited clients see the
         // trash entry.
         let path = if named { entry_path(parent, name) } else { path };
-        let quota = self.namespace.quotas_to_charge(self.step, parent).first().copied();
+        let quota = self.namespace.quotas().to_charge(self.step, parent).first().copied();
         self.namespace.trash_mut().add(
             (self.step.clock_ns, old),
             TrashRecord { path, deleted_ns: now },
@@ -274,8 +277,8 @@ impl NameOps<'_> {
             path,
         )?;
 
-        let minus = old.map_or(Totals::NOTHING, |old| self.namespace.quota_cost(self.step, old));
-        self.namespace.within_quotas(self.step, parent, minus, Totals::of_entries(1), |_| false)?;
+        let minus = old.map_or(Totals::NOTHING, |old| self.namespace.quotas().cost(self.step, old));
+        self.namespace.quotas().check_change(self.step, parent, minus, Totals::of_entries(1), |_| false)?;
 
         if old.is_some() {
             if self.step.has(Feature::TrashKeepsNames) {

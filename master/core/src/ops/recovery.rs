@@ -230,7 +230,7 @@ impl Recovery<'_> {
             files.dedup();
         }
 
-        self.namespace.settle_ledger(*self.step);
+        self.namespace.quotas_mut().settle_ledger(*self.step);
         Ok(done)
     }
 

@@ -108,10 +108,6 @@ impl Namespace {
         &mut self.lifecycles
     }
 
-    pub(crate) fn quotas(&self) -> &OrdMap<FileId, Quota> {
-        &self.quotas
-    }
-
     pub(crate) fn quota_refusals(&self) -> &QuotaRefusals {
         &self.quota_refusals
     }

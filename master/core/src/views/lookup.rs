@@ -64,7 +64,7 @@ impl<'s> Lookup<'s> {
                 let whole =
                     self.namespace.file_policies()[&inode.policy].chunk_bytes.unwrap_or(CHUNK_BYTES_MAX);
                 attr.chunk_bytes = match id.snapshot_and_file().0 {
-                    0 => self.namespace.chunk_bytes_within_quota(self.step, inner, file, whole),
+                    0 => self.namespace.quotas().chunk_bytes(self.step, inner, file, whole),
                     _ => whole,
                 };
                 if let Some((handle, chunk)) = self.contents().open_chunk_in(id.snapshot_and_file().0, inode)

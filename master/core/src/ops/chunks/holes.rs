@@ -23,7 +23,7 @@ impl ChunkOps<'_> {
             .is_some_and(|p| self.storage.chunks().get(&p.handle).is_some_and(|c| !c.sealed));
         let fits = index as usize == count && !last_open && length <= i64::MAX as u64 - file.length();
         require(fits, Code::WrongChunkIndex, format_args!("the file has {count} chunks, not {index}"))?;
-        self.namespace.may_grow(self.step, id, Totals::of_bytes(length))?;
+        self.namespace.quotas().check_growth(self.step, id, Totals::of_bytes(length))?;
         self.namespace.push_part(self.step, id, ChunkHandle::HOLE, length);
         Ok(MasterReply::Chunk(self.contents().chunk_info(id, count)?))
     }

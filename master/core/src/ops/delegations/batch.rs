@@ -69,8 +69,8 @@ impl DelegationOps<'_> {
             }
             ChangeKind::SetAttr { inode, .. } | ChangeKind::Discard { file: inode } => [*inode; 2],
             ChangeKind::Rename { from, to } => {
-                let has_one_quota = self.namespace.nearest_quota(from.directory)
-                    == self.namespace.nearest_quota(to.directory);
+                let has_one_quota = self.namespace.quotas().nearest(from.directory)
+                    == self.namespace.quotas().nearest(to.directory);
                 require(has_one_quota, Code::QuotaExceeded, to.directory)?;
                 [from.directory, to.directory]
             }

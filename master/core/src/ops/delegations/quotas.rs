@@ -20,7 +20,8 @@ impl DelegationOps<'_> {
         self.namespace.tree().inodes().contains_key(&directory)
             && self
                 .namespace
-                .within_quotas(self.step, directory, Totals::NOTHING, HEADROOM, |_| false)
+                .quotas()
+                .check_change(self.step, directory, Totals::NOTHING, HEADROOM, |_| false)
                 .is_ok()
     }
 

@@ -64,7 +64,7 @@ impl Mutations<'_> {
         let written = describe_mutation(mutation).files.into_iter().find(|(_, how)| *how == FileUse::Writes);
         let owner =
             written.and_then(|(file, _)| self.namespace.tree().inodes().get(&file)).map(|inode| inode.parent);
-        self.namespace.tree().ancestors(by.root).any(|dir| self.namespace.quotas().contains_key(&dir))
+        self.namespace.tree().ancestors(by.root).any(|dir| self.namespace.quotas().is_set_on(dir))
             || owner.is_some_and(|dir| !self.trees().is_within(by.root, dir))
     }
 }

@@ -187,7 +187,7 @@ impl ObjectOps<'_> {
     /// Whether a directory has settings of its own, or is the root of a client or S3 key.
     fn has_settings(&self, directory: FileId) -> bool {
         self.namespace.tree().policies().get(&directory).is_some_and(|policy| *policy != Default::default())
-            || self.namespace.quotas().contains_key(&directory)
+            || self.namespace.quotas().is_set_on(directory)
             || self.namespace.erasure_policies().contains_key(&directory)
             || self.history.retention().plans().contains_key(&directory)
             || self.namespace.lifecycles().all().contains_key(&directory)

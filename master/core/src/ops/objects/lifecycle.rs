@@ -58,7 +58,7 @@ impl ObjectOps<'_> {
             .iter()
             .map(|deletion| ops.delete_expired(&bucket, deletion, uses_trash || must_keep, now));
         let results = results.map(|result| result.err().map(|why| why.code)).collect();
-        self.namespace.reassign_links(self.step, None, &describe_mutation(&mutation))?;
+        self.namespace.quotas_mut().reassign_links(self.step, None, &describe_mutation(&mutation))?;
         Ok(MasterReply::Object(ObjectReply::Deleted(results)))
     }
 

@@ -4,7 +4,7 @@ use super::ObjectOps;
 use super::parts::UploadParts;
 use crate::state::namespace::descriptions::attributes_len;
 use crate::state::namespace::files::FILE_MODE;
-use crate::state::namespace::quota::admission::{DemandKind, QuotaDemand};
+use crate::state::namespace::quota::admission::{DemandKind, QuotaDemand, attribute_cost};
 use crate::tree::inode::{Inode, Origin};
 use crate::tree::totals::Totals;
 use crate::tree::uploads::is_uploads;
@@ -67,7 +67,7 @@ impl ObjectOps<'_> {
         let id = or_not_found(self.keys().object_at(place), place.key)?;
         self.objects().check_object_condition(put.condition, Some(id), place.key)?;
         let attributes = self.namespace.validated_attributes(Some(id), &put.attributes)?;
-        self.namespace.check_metadata_quota(self.step, id, &attributes)?;
+        self.namespace.quotas().check_object_metadata(self.step, id, &attributes)?;
         self.namespace.update_object_metadata(id, attributes, self.namespace.tree().tags().get(id), now);
         Ok(id)
     }
@@ -86,7 +86,7 @@ impl ObjectOps<'_> {
         let attributes = self.namespace.validated_attributes(there, &put.attributes)?;
 
         if let Some(id) = there {
-            self.namespace.check_metadata_quota(self.step, id, &attributes)?;
+            self.namespace.quotas().check_object_metadata(self.step, id, &attributes)?;
             self.namespace.update_object_metadata(id, attributes, put.tag, now);
             return Ok(id);
         }
@@ -234,7 +234,7 @@ impl ObjectOps<'_> {
         // Removing one of several hard links frees no quota.
         let weight = |id| {
             if self.namespace.tree().link_count(id) == 1 {
-                self.namespace.quota_cost(self.step, id)
+                self.namespace.quotas().cost(self.step, id)
             } else {
                 Totals::NOTHING
             }
@@ -267,17 +267,17 @@ impl ObjectOps<'_> {
             .namespace
             .tree()
             .upwards(deepest)
-            .filter(|directory| self.namespace.quotas().contains_key(directory))
+            .filter(|directory| self.namespace.quotas().is_set_on(*directory))
         {
             let source =
                 usage.source.filter(|(source, _)| self.namespace.tree().encloses(directory, *source));
             let minus = usage.replaced + source.map_or(Totals::NOTHING, |(_, weight)| weight);
-            let plus = usage.added + self.namespace.attribute_cost(self.step, usage.attribute_bytes);
+            let plus = usage.added + attribute_cost(self.step, usage.attribute_bytes);
             let kind = DemandKind::NewName { directory: deepest };
             let demand =
                 QuotaDemand { freed: minus, added: plus, kind, adds_attributes: usage.attribute_bytes > 0 };
 
-            self.namespace.check_quota(self.step, directory, &demand).map_err(|refusal| {
+            self.namespace.quotas().check_one(self.step, directory, &demand).map_err(|refusal| {
                 let depth = place.inodes.iter().position(|at| *at == directory);
                 let about = match depth.filter(|depth| bucket.can_see(&place.inodes[..=*depth])) {
                     None => "a directory above".into(),

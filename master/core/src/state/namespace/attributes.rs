@@ -1,7 +1,7 @@
 //! Changes of attributes: times, extended attributes and policies.
 
 use super::Namespace;
-use super::quota::admission::QuotaDemand;
+use super::quota::admission::{QuotaDemand, attribute_cost};
 use crate::state::Step;
 use crate::tree::inode::Origin;
 use crate::tree::{refuse, require_at};
@@ -66,8 +66,8 @@ impl Namespace {
         let freed = at.map_or(0, |at| name.len() + known[at].1.len());
         let taken = value.map_or(0, |value| name.len() + value.len());
         require_at(taken <= freed || bytes - freed + taken <= XATTR_BYTES_MAX, Code::AttributesTooBig, name)?;
-        let [minus, plus] = [freed, taken].map(|bytes| self.attribute_cost(step, bytes as u64));
-        self.check_inode_quotas(
+        let [minus, plus] = [freed, taken].map(|bytes| attribute_cost(step, bytes as u64));
+        self.quotas().check_inode(
             step,
             id,
             QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) },
@@ -111,8 +111,8 @@ impl Namespace {
         require_at(taken <= XATTR_BYTES_MAX, Code::AttributesTooBig, path)?;
 
         let freed = old.map_or(0, |old| old.xattr_bytes());
-        let [minus, plus] = [freed, taken].map(|bytes| self.attribute_cost(step, bytes as u64));
-        self.check_inode_quotas(
+        let [minus, plus] = [freed, taken].map(|bytes| attribute_cost(step, bytes as u64));
+        self.quotas().check_inode(
             step,
             id,
             QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) },

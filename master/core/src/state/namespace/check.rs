@@ -12,7 +12,7 @@ impl Namespace {
         self.check_tree();
         self.tree.check_indexes();
         self.check_orphan_roots(access);
-        self.check_ledger(step);
+        self.ledger.check(step, &self.tree, &self.unnamed, &self.trash);
         self.check_settings();
         self.trash.check(&self.tree, step.rules);
     }

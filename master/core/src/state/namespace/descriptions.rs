@@ -10,14 +10,13 @@
 //! for the new data, as `cp -a` does. But a file that still has its tag was written without `BeginWrite`.
 
 use super::Namespace;
-use super::quota::admission::QuotaDemand;
 use crate::state::Step;
 use crate::tree::inode::Origin;
 use crate::tree::{Tree, require_at};
 use crate::{Answer, require};
 use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use common::wire::objects::{Attributes, ContentTag};
-use common::{Code, Feature, FileId, Refusal};
+use common::{Code, Feature, FileId};
 use std::collections::BTreeMap;
 
 /// The beginning of the names of an object's extended attributes.
@@ -48,21 +47,6 @@ impl Namespace {
         if self.tree.tags().get(file).is_some() {
             self.clear_object_metadata(step, file);
         }
-    }
-
-    /// Checks the quotas for replacing an object's attributes. The refusal omits the usage, which the request
-    /// may not be allowed to see.
-    pub(crate) fn check_metadata_quota(&self, step: Step, id: FileId, attributes: &Attributes) -> Answer<()> {
-        let known = self.tree.extras().get(&id).into_iter().flat_map(|extra| &extra.xattrs);
-        let replaced: Attributes =
-            known.filter(|(name, _)| name.starts_with(ATTRIBUTE_PREFIX)).cloned().collect();
-        let [minus, plus] = [&replaced, attributes].map(|all| self.attribute_cost(step, attributes_len(all)));
-        self.check_inode_quotas(
-            step,
-            id,
-            QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) },
-        )
-        .map_err(|refusal| Refusal::new(refusal.code, "it has no room for this metadata"))
     }
 
     /// Validates the attributes of a put, and sorts them. `of` is the inode that gets them, if it exists.

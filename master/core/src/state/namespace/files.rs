@@ -1,11 +1,8 @@
 //! The changes and checks of files that need nothing but their inodes.
 
 use super::Namespace;
-use super::quota::admission::QuotaDemand;
-use crate::Answer;
 use crate::state::Step;
 use crate::tree::inode::Inode;
-use crate::tree::totals::Totals;
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::Owner;
 use common::{ChunkHandle, Feature, FileId};
@@ -16,10 +13,6 @@ impl Namespace {
     pub(crate) fn push_part(&mut self, step: Step, id: FileId, handle: ChunkHandle, length: u64) {
         self.clear_object_metadata_if_tagged(step, id);
         self.tree.change_file(id, |inode| inode.push(handle, length));
-    }
-
-    pub(crate) fn may_grow(&self, step: Step, id: FileId, more: Totals) -> Answer<()> {
-        self.check_inode_quotas(step, id, QuotaDemand::new(Totals::NOTHING, more))
     }
 
     /// The name under which the trash keeps the old contents of a file, if a put replaces them through a

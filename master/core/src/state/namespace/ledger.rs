@@ -10,59 +10,27 @@
 //! | A put is writing it | `unfinished` | Yes, apart from its credit (`quota/credit.rs`) |
 //! | The same, but its writer has stopped renewing it | `silent_puts` | No, but a crowded store deletes it first |
 //! | A client has just reported it open | `open` | Yes |
-//! | Any other | `deleted` | No, but the trash of a quota is limited (`reclaim.rs`) |
+//! | Any other | `deleted` | No, but the trash of a quota is limited (`quota/trash_limits.rs`) |
 //!
-//! Only the charges and the reports are stored. The sums follow from them and from the tree: `settle_ledger`
+//! Only the charges and the reports are stored. The sums follow from them and from the tree: `Ledger::settle`
 //! books again whatever an entry of the log has touched.
 
 pub(crate) mod books;
 pub(crate) mod reclaim;
 
 use super::Namespace;
-use super::quota::credit::Destination;
+use super::quota::admission::subtree_cost;
+use super::trash::Trash;
+use super::unnamed::UnnamedFiles;
 use crate::state::Step;
+use crate::tree::Tree;
 use crate::tree::inode::NO_PARENT;
 use crate::tree::totals::Totals;
-use books::{Account, BookedUsage, CompactTotals, Ledger, PendingPut, QuotaCharge};
-use common::{Feature, FileId};
+use books::{Account, BookedUsage, CompactTotals, Ledger};
+use common::FileId;
 use std::collections::BTreeSet;
 
 impl Namespace {
-    /// The directories whose quotas apply to an inode, or to what is in it, the nearest first.
-    pub(super) fn quotas_above(&self, id: FileId) -> impl Iterator<Item = FileId> {
-        self.tree.upwards(id).flat_map(|at| {
-            let charged = self.ledger.charge(at).map_or(&[][..], |charge| &charge.quotas);
-            Some(at).filter(|at| self.quotas.contains_key(at)).into_iter().chain(charged.iter().copied())
-        })
-    }
-
-    /// The quotas to which a new charge in this directory goes. Empty before `Feature::Ledger`.
-    pub(crate) fn quotas_to_charge(&self, step: Step, directory: FileId) -> Box<[FileId]> {
-        if step.has(Feature::Ledger) && !self.quotas.is_empty() {
-            self.quotas_above(directory).collect()
-        } else {
-            Box::default()
-        }
-    }
-
-    /// Charges an inode that has no name to the quotas of this directory.
-    pub(crate) fn charge_to_quotas(&mut self, step: Step, id: FileId, directory: FileId) {
-        let quotas = self.quotas_to_charge(step, directory);
-        self.ledger.add(id, QuotaCharge { quotas, put: None });
-    }
-
-    /// Charges the file of a put, which will have at least `announced` bytes.
-    pub(crate) fn charge_put(&mut self, step: Step, file: FileId, destination: Destination, announced: u64) {
-        let quotas = self.quotas_to_charge(step, destination.directory());
-        self.ledger.add(
-            file,
-            QuotaCharge {
-                quotas,
-                put: Some(Box::new(PendingPut { destination, announced_bytes: announced })),
-            },
-        );
-    }
-
     /// Extends the life of a file without a name, because its writer has shown that it is alive.
     pub(crate) fn on_writer_seen(&mut self, step: Step, file: FileId) {
         self.unnamed.renew(file, step.clock_ns);
@@ -77,70 +45,73 @@ impl Namespace {
         self.orphan_roots.remove(&id);
         self.ledger.remove(id);
     }
+}
 
+impl Ledger {
     /// Brings the sums up to date with what was changed since the last call.
-    pub(crate) fn settle_ledger(&mut self, step: Step) {
-        let mut touched: BTreeSet<FileId> = self.ledger.take_dirty();
-        let resized_tops = self.tree.take_resized_orphans();
-        if self.ledger.is_empty() {
+    pub(super) fn settle(&mut self, step: Step, tree: &mut Tree, unnamed: &UnnamedFiles, trash: &Trash) {
+        let mut touched: BTreeSet<FileId> = self.take_dirty();
+        let resized_tops = tree.take_resized_orphans();
+        if self.is_empty() {
             return;
         }
 
-        let changed = self.tree.changed_inodes().iter().map(|(id, _)| *id).chain(resized_tops);
-        touched.extend(changed.filter(|id| self.ledger.charge(*id).is_some()));
+        let changed = tree.changed_inodes().iter().map(|(id, _)| *id).chain(resized_tops);
+        touched.extend(changed.filter(|id| self.charge(*id).is_some()));
         while let Some(top) = touched.pop_first() {
             // An open file can leave its deleted tree, when the tree is purged or through another hard link.
-            for (file, at_ns) in self.ledger.reports_in(top).collect::<Vec<_>>() {
-                let now = self.tree.inodes().contains_key(&file).then(|| self.tree.top_ancestor(file));
+            for (file, at_ns) in self.reports_in(top).collect::<Vec<_>>() {
+                let now = tree.inodes().contains_key(&file).then(|| tree.top_ancestor(file));
                 if now != Some(top) {
-                    self.ledger.drop_report(top, file);
-                    now.into_iter().for_each(|now| self.ledger.report_open(now, file, at_ns));
+                    self.drop_report(top, file);
+                    now.into_iter().for_each(|now| self.report_open(now, file, at_ns));
                 }
             }
 
-            if self.tree.inodes().get(&top).is_some_and(|inode| inode.parent == NO_PARENT) {
-                self.ledger.set_booking(top, self.compute_booking(step, top))
+            if tree.inodes().get(&top).is_some_and(|inode| inode.parent == NO_PARENT) {
+                self.set_booking(top, self.compute_booking(step, tree, unnamed, trash, top))
             } else {
-                self.ledger.remove(top)
+                self.remove(top)
             }
-            touched.extend(self.ledger.take_dirty());
+            touched.extend(self.take_dirty());
         }
     }
 
     /// Computes an unnamed inode's contribution to the sums of its quotas.
-    fn compute_booking(&self, step: Step, top: FileId) -> BookedUsage {
-        let whole = self.quota_cost(step, top);
-        if self.unnamed.is_upload(top) {
-            let put = self.ledger.charge(top).and_then(|charge| charge.put.as_ref());
+    fn compute_booking(
+        &self,
+        step: Step,
+        tree: &Tree,
+        unnamed: &UnnamedFiles,
+        trash: &Trash,
+        top: FileId,
+    ) -> BookedUsage {
+        let whole = subtree_cost(step, tree, top);
+        if unnamed.is_upload(top) {
+            let put = self.charge(top).and_then(|charge| charge.put.as_ref());
             let bytes = whole.bytes.max(put.map_or(0, |put| put.announced_bytes).into());
             let rest = CompactTotals::of(Totals { entries: 0, bytes });
-            let is_silent = self.unnamed.is_put(top) && self.ledger.reports_in(top).next().is_none();
+            let is_silent = unnamed.is_put(top) && self.reports_in(top).next().is_none();
             let account = if is_silent { Account::SilentPut } else { Account::ActivePut };
             return BookedUsage { account, other_files: rest, ..BookedUsage::default() };
         }
-        let open = self
-            .ledger
-            .reports_in(top)
-            .fold(Totals::NOTHING, |sum, (file, _)| sum + self.quota_cost(step, file));
-        let entry = self.trash.last_trashed(top).and_then(|at| self.trash.quota_of((at, top)));
+        let open =
+            self.reports_in(top).fold(Totals::NOTHING, |sum, (file, _)| sum + subtree_cost(step, tree, file));
+        let entry = trash.last_trashed(top).and_then(|at| trash.quota_of((at, top)));
         BookedUsage {
             account: entry.map_or(Account::Deleted, Account::TrashOfQuota),
             open_files: CompactTotals::of(open),
             other_files: CompactTotals::of(whole - open),
-            attribute_bytes: self.tree.attribute_bytes(top),
+            attribute_bytes: tree.attribute_bytes(top),
         }
     }
 
     /// Panics if the sums differ from those that a master computes from a Raft snapshot.
-    pub(crate) fn check_ledger(&self, step: Step) {
-        let mut rebuilt = self.clone();
-        rebuilt.ledger = Ledger::default();
-        self.ledger.charges().for_each(|(id, charge)| rebuilt.ledger.add(id, charge.clone()));
-        self.ledger
-            .open_reports()
-            .iter()
-            .for_each(|((top, file), at_ns)| rebuilt.ledger.report_open(*top, *file, *at_ns));
-        rebuilt.settle_ledger(step);
-        assert_eq!(self.ledger, rebuilt.ledger, "the ledger is not settled");
+    pub(super) fn check(&self, step: Step, tree: &Tree, unnamed: &UnnamedFiles, trash: &Trash) {
+        let mut rebuilt = Ledger::default();
+        self.charges().for_each(|(id, charge)| rebuilt.add(id, charge.clone()));
+        self.open_reports().iter().for_each(|((top, file), at_ns)| rebuilt.report_open(*top, *file, *at_ns));
+        rebuilt.settle(step, &mut tree.clone(), unnamed, trash);
+        assert_eq!(*self, rebuilt, "the ledger is not settled");
     }
 }

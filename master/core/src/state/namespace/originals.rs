@@ -65,7 +65,7 @@ impl Namespace {
                     self.copy_acls(id, old);
                     if missing.has_settings {
                         self.copy_policies(storage, id, old, self.tree.policies().get(&old).cloned());
-                        self.copy_quota(step, id, old)?;
+                        self.quotas_mut().copy(step, id, old)?;
                     }
                     id
                 }
@@ -109,7 +109,7 @@ impl Namespace {
         mode: u16,
         now: i64,
     ) -> Answer<FileId> {
-        self.within_quotas(step, parent, Totals::NOTHING, Totals::of_entries(1), |_| false)?;
+        self.quotas().check_change(step, parent, Totals::NOTHING, Totals::of_entries(1), |_| false)?;
         let mut inode = Inode::directory(mode, now);
         if let Some(like) = like.map(|like| &self.tree.inodes()[&like]) {
             inode.uid = like.uid;
@@ -141,13 +141,6 @@ impl Namespace {
         }
     }
 
-    fn copy_quota(&mut self, step: Step, directory: FileId, old: FileId) -> Answer<()> {
-        match self.quotas.get(&old).copied().filter(|_| !self.quotas.contains_key(&directory)) {
-            Some(quota) => self.set_quota(step, &common::wire::path::inode_path(directory), &quota),
-            None => Ok(()),
-        }
-    }
-
     /// Carries out a `SnapshotChange::Inherit` that `Trees::may_inherit_settings` has allowed.
     pub(crate) fn inherit_settings(
         &mut self,
@@ -160,7 +153,7 @@ impl Namespace {
     ) -> Answer<()> {
         let (number, old) = from.snapshot_and_file();
         if is_filled {
-            return self.copy_quota(step, directory, old);
+            return self.quotas_mut().copy(step, directory, old);
         }
 
         let has_settings = self.tree.policies().contains_key(&directory)
@@ -214,7 +207,7 @@ impl Namespace {
     ) -> Answer<()> {
         let (tree, old) = in_snapshot(history, from.file)?;
         if self.tree.link_count(file) > 1 && tree.home(old) == Some(from.directory.snapshot_and_file().1) {
-            self.return_home(file, directory);
+            self.quotas_mut().return_home(file, directory);
         }
         Ok(())
     }

@@ -48,7 +48,7 @@ impl Namespace {
 
         if missing < dirs.len() {
             let made = Totals::of_entries((dirs.len() - missing) as u64);
-            self.within_quotas(step, at, Totals::NOTHING, made, |_| false)?;
+            self.quotas().check_change(step, at, Totals::NOTHING, made, |_| false)?;
         }
         for name in &dirs[missing..] {
             let id = self.new_inode(Inode::directory(0o755, now));
@@ -80,12 +80,13 @@ impl Namespace {
         self.tree.refuse_move_into_itself(one, other_parent, b)?;
         self.tree.refuse_move_into_itself(other, one_parent, a)?;
 
-        let weights = [one, other].map(|id| self.quota_cost(step, id));
+        let quotas = self.quotas();
+        let weights = [one, other].map(|id| quotas.cost(step, id));
         let both = |at: FileId| self.tree.upwards(at).collect::<Vec<_>>();
         let above_one = both(one_parent);
         let above_other = both(other_parent);
-        self.within_quotas(step, other_parent, weights[1], weights[0], |dir| above_one.contains(&dir))?;
-        self.within_quotas(step, one_parent, weights[0], weights[1], |dir| above_other.contains(&dir))?;
+        quotas.check_change(step, other_parent, weights[1], weights[0], |dir| above_one.contains(&dir))?;
+        quotas.check_change(step, one_parent, weights[0], weights[1], |dir| above_other.contains(&dir))?;
 
         let one = self.tree.take_name(one_parent, &one_name, now);
         let other = self.tree.take_name(other_parent, &other_name, now);

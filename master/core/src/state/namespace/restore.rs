@@ -53,6 +53,6 @@ impl Namespace {
     /// Computes what is not encoded, after the last part.
     pub(crate) fn finish_restore(&mut self, step: Step) {
         self.tree.rebuild_indexes();
-        self.settle_ledger(step);
+        self.quotas_mut().settle_ledger(step);
     }
 }

@@ -133,6 +133,13 @@ impl Trash {
         self.by_file.range((file, 0)..=(file, u64::MAX)).next_back().map(|((_, at), ())| *at)
     }
 
+    /// Whether an entry of the trash is only a name of a file that exists without it: the file has another
+    /// name, or lost one later.
+    pub(crate) fn is_extra_link(&self, tree: &Tree, key: TrashKey) -> bool {
+        let (at, file) = key;
+        tree.inodes().contains_key(&file) && (tree.link_count(file) > 0 || self.last_trashed(file) > Some(at))
+    }
+
     /// Adds an entry, to the trash of this quota if there is one.
     pub fn add(&mut self, key: TrashKey, trashed: TrashRecord, quota: Option<FileId>) {
         let (clock_ns, file) = key;
@@ -221,14 +228,6 @@ impl Namespace {
         now_ns.saturating_sub(TRASH_MS * 1_000_000).max(self.trash.emptied_ns.min(claimed_ns))
     }
 
-    /// Whether an entry of the trash is only a name of a file that exists without it: the file has another
-    /// name, or lost one later.
-    pub(crate) fn is_extra_link(&self, key: TrashKey) -> bool {
-        let (at, file) = key;
-        self.tree.inodes().contains_key(&file)
-            && (self.tree.link_count(file) > 0 || self.trash.last_trashed(file) > Some(at))
-    }
-
     /// Marks an unnamed file for deletion at the next opportunity.
     pub(crate) fn discard_unnamed(&mut self, file: FileId) {
         self.unnamed.remove(file);
@@ -240,7 +239,7 @@ impl Namespace {
     /// Expires a trash entry early, if it still exists.
     pub(super) fn expire_trashed(&mut self, key: TrashKey) {
         if self.trash.entries.contains_key(&key) {
-            if !self.is_extra_link(key) {
+            if !self.trash.is_extra_link(&self.tree, key) {
                 self.trash.mark_for_deletion(key.1);
             }
             self.take_from_trash(key);
@@ -266,7 +265,8 @@ impl Namespace {
         require_at(self.tree.child(parent, &name).is_none(), Code::Exists, to)?;
         match self.tree.link_count(key.1) {
             0 => {
-                self.check_name_quotas(step, key.1, parent, Totals::NOTHING, self.quota_cost(step, key.1))?
+                let cost = self.quotas().cost(step, key.1);
+                self.quotas().check_name(step, key.1, parent, Totals::NOTHING, cost)?
             }
             LINKS_MAX.. => return refuse(Code::TooManyLinks, path),
             _ => {}
@@ -277,7 +277,7 @@ impl Namespace {
         self.trash.take((0, key.1));
         self.forget_unnamed(key.1);
         self.tree.link(parent, name, key.1, now);
-        self.return_links_to(step, key.1);
+        self.quotas_mut().return_links_to(step, key.1);
         Ok(key.1)
     }
 

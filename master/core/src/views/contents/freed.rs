@@ -168,7 +168,7 @@ impl<'a> SearchRound<'a> {
             .namespace
             .trash()
             .quotas()
-            .flat_map(|quota| contents.namespace.trash_over_quota(quota, u64::MAX));
+            .flat_map(|quota| contents.namespace.quotas().excess_trash(quota, u64::MAX));
         while let Some(entry) = beyond.next().filter(|_| self.steps_left > 0) {
             self.search(entry, None, false);
         }
@@ -198,8 +198,9 @@ impl<'a> SearchRound<'a> {
     ) -> (bool, Option<TrashWalk>) {
         self.may_spare = may_spare;
         let tree = self.contents.namespace.tree();
+        let trash = self.contents.namespace.trash();
         self.steps_left = self.steps_left.saturating_sub(1);
-        if !tree.inodes().contains_key(&entry.1) || self.contents.namespace.is_extra_link(entry) {
+        if !tree.inodes().contains_key(&entry.1) || trash.is_extra_link(tree, entry) {
             return (false, None);
         }
         if !tree.is_directory(entry.1) {

@@ -19,12 +19,12 @@ impl Contents<'_> {
         let nothing = QuotaDemand::new(Totals::NOTHING, Totals::NOTHING);
         let credit = |at| {
             if self.step.has(Feature::Ledger) {
-                self.namespace.quota_credit(at, &nothing, nothing.added).bytes
+                self.namespace.quotas().credit(at, &nothing, nothing.added).bytes
             } else {
                 0
             }
         };
-        Ok(match self.namespace.tightest_quota_with_credit(self.step, id, credit) {
+        Ok(match self.namespace.quotas().tightest_with_credit(self.step, id, credit) {
             Some(quota) if quota.free < space.free => quota,
             Some(quota) => Space { total: quota.total.min(space.total), ..space },
             None => space,
@@ -37,7 +37,8 @@ impl Contents<'_> {
         let file = tree.file(id).ok_or_else(|| Refusal::new(Code::NoSuchFileId, id))?;
         let length = known_length.max(file.length());
         if range.end > length {
-            self.namespace.may_grow(self.step, id, Totals::of_bytes(range.end - file.length()))?;
+            let more = Totals::of_bytes(range.end - file.length());
+            self.namespace.quotas().check_growth(self.step, id, more)?;
         }
 
         let overlap = |start: u64, end: u64| end.min(range.end).saturating_sub(start.max(range.start));
@@ -93,13 +94,13 @@ impl Contents<'_> {
         let is_way_back = |to| to < number && snapshot.head.name.starts_with(DIVERGED_PREFIX.as_bytes());
         let has_begun = self.step.has(Feature::RollbacksPassQuotas)
             && unfinished.is_some_and(|to| to == number || is_way_back(to));
-        for quota in self.namespace.quotas().keys().copied().filter(|_| !has_begun) {
+        for quota in self.namespace.quotas().limits().keys().copied().filter(|_| !has_begun) {
             let stays_below =
                 self.namespace.tree().encloses(root, quota) && snapshot.tree.encloses(root, quota);
             if stays_below || self.namespace.tree().encloses(quota, root) {
                 let part = if stays_below { quota } else { root };
                 let [now, then] = [self.namespace.tree(), &snapshot.tree].map(|tree| tree.totals_of(part));
-                self.namespace.within_quotas(self.step, quota, now, then, |at| at != quota).map_err(
+                self.namespace.quotas().check_change(self.step, quota, now, then, |at| at != quota).map_err(
                     |refusal| {
                         let path = printable(&self.namespace.tree().path_of(quota).unwrap_or_default());
                         Refusal::new(

@@ -45,11 +45,12 @@ impl Trees<'_> {
             .tree()
             .uploads()
             .after(NO_PARENT)
-            .filter(|bucket| !self.namespace.is_in_uploads(*bucket));
+            .filter(|bucket| !self.namespace.tree().is_in_uploads(*bucket));
         let parts = |bucket| {
             self.namespace
+                .tree()
                 .uploads_in(bucket, usize::MAX)
-                .map(|(upload, _)| self.namespace.quota_cost(self.step, upload).bytes)
+                .map(|(upload, _)| self.namespace.quotas().cost(self.step, upload).bytes)
                 .sum()
         };
         let uploads = SubtreeBytes::new(self.namespace, buckets.map(|bucket| (bucket, parts(bucket))));
@@ -67,6 +68,7 @@ impl Trees<'_> {
                 unfinished_puts: short(nameless.unfinished + uploads.of(directory)),
                 files: short(
                     self.namespace
+                        .quotas()
                         .usage_below(self.step, directory)
                         .bytes
                         .saturating_sub(uploads.of(directory)),
@@ -103,14 +105,14 @@ impl Trees<'_> {
         let trashed =
             self.namespace.trash().files().filter(|id| is_top(id) && !self.namespace.unnamed().contains(*id));
         let mut all = UnnamedBytes {
-            deleted: trashed.map(|id| self.namespace.quota_cost(self.step, id).bytes).sum(),
+            deleted: trashed.map(|id| self.namespace.quotas().cost(self.step, id).bytes).sum(),
             ..UnnamedBytes::default()
         };
 
         for (id, (at_ns, why)) in
             self.namespace.unnamed().iter().filter(|(id, _)| tree.inodes().contains_key(id))
         {
-            let bytes = self.namespace.quota_cost(self.step, id).bytes;
+            let bytes = self.namespace.quotas().cost(self.step, id).bytes;
             if matches!(why, UnnamedReason::Upload | UnnamedReason::Put) {
                 all.unfinished += bytes.max(self.namespace.ledger().booking(id).other_files.totals().bytes);
                 continue;

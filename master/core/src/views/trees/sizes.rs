@@ -49,8 +49,12 @@ impl Trees<'_> {
     /// A page of the directories that have a quota, without deleted ones. A limited client gets only those
     /// within its root.
     pub(crate) fn quotas_for(self, by: Option<&ClientScope>, after: FileId, limit: usize) -> Vec<QuotaItem> {
-        let rest =
-            self.namespace.quotas().range((Bound::Excluded(after), Bound::Unbounded)).map(|(id, _)| *id);
+        let rest = self
+            .namespace
+            .quotas()
+            .limits()
+            .range((Bound::Excluded(after), Bound::Unbounded))
+            .map(|(id, _)| *id);
         let is_shown = |id: &FileId| {
             self.namespace.tree().is_live(*id) && by.is_none_or(|by| self.is_within(by.root, *id))
         };
@@ -64,7 +68,7 @@ impl Trees<'_> {
         let (tree, inner) = self.tree_of(id).expect("the caller found it");
         let Totals { entries, bytes } =
             if tree.is_directory(inner) { tree.totals_of(inner) } else { tree.subtree_totals(inner) };
-        let quota = self.namespace.quotas().get(&id).copied().unwrap_or_default();
+        let quota = self.namespace.quotas().limits().get(&id).copied().unwrap_or_default();
         Usage { entries, bytes: bytes.try_into().unwrap_or(u64::MAX), quota }
     }
 }

@@ -61,7 +61,9 @@ impl Trees<'_> {
     fn may_see_trashed(self, by: Option<&ClientScope>, key: TrashKey, trashed: &TrashRecord) -> bool {
         let directory = || Route::of(&trashed.path).map_or(ROOT, |route| route.from);
         self.may_see(by, key.1)
-            && (by.is_none() || !self.namespace.is_extra_link(key) || self.may_see(by, directory()))
+            && (by.is_none()
+                || !self.namespace.trash().is_extra_link(self.namespace.tree(), key)
+                || self.may_see(by, directory()))
     }
 
     /// The path that an entry of the trash had, as far as the client may see that. `known` remembers the

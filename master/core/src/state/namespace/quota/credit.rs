@@ -9,15 +9,14 @@
 //!
 //! Credit is only computed when a quota would otherwise refuse a change, so it needs no state.
 
+use super::Quotas;
 use super::admission::{DemandKind, QuotaDemand};
-use crate::state::namespace::Namespace;
 use crate::tree::Tree;
 use crate::tree::inode::NO_PARENT;
 use crate::tree::totals::Totals;
 use bincode::{Decode, Encode};
 use common::FileId;
 use common::limits::NAME_BYTES_MAX;
-use common::wire::objects::{UPLOAD_KEY_XATTR, UPLOADS};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The least size of each part of an upload but the last.
@@ -91,9 +90,9 @@ impl CompetingWrites {
     }
 }
 
-impl Namespace {
+impl Quotas<'_> {
     /// The credit of a quota for a change with this demand, after the change has added `added`.
-    pub(crate) fn quota_credit(&self, quota: FileId, demand: &QuotaDemand, added: Totals) -> Totals {
+    pub(crate) fn credit(self, quota: FileId, demand: &QuotaDemand, added: Totals) -> Totals {
         let mut rivals: BTreeMap<Destination, CompetingWrites> = BTreeMap::new();
         let mut entries = 0;
 
@@ -103,15 +102,16 @@ impl Namespace {
             .tree
             .uploads()
             .after(NO_PARENT)
-            .take_while(|bucket| for_buckets.spend(&self.tree, *bucket, b""));
+            .take_while(|bucket| for_buckets.spend(self.tree, *bucket, b""));
         let others = others.filter(|bucket| *bucket != quota && self.tree.encloses(quota, *bucket));
-        let buckets = std::iter::once(quota).chain(others).filter(|bucket| !self.is_in_uploads(*bucket));
+        let buckets = std::iter::once(quota).chain(others).filter(|bucket| !self.tree.is_in_uploads(*bucket));
         let uploads = buckets.flat_map(|bucket| {
-            self.uploads_in(bucket, SEARCHED_NAMES_MAX)
+            self.tree
+                .uploads_in(bucket, SEARCHED_NAMES_MAX)
                 .enumerate()
                 .map(move |(n, upload)| (bucket, n == 0, upload))
         });
-        let uploads = uploads.take_while(|(bucket, _, (_, key))| for_uploads.spend(&self.tree, *bucket, key));
+        let uploads = uploads.take_while(|(bucket, _, (_, key))| for_uploads.spend(self.tree, *bucket, key));
 
         for (bucket, is_first, (upload, key)) in uploads {
             let is_goal = matches!(demand.kind, DemandKind::NewName { directory, .. } if directory == upload);
@@ -119,23 +119,23 @@ impl Namespace {
             // The bucket's uploads directory does not count as an entry either.
             entries +=
                 u128::from(parts.entries).min(parts.bytes / PART_BYTES_MIN + 1) as u64 + u64::from(is_first);
-            rivals.entry(Destination::of_key(&self.tree, bucket, key)).or_default().upload_bytes +=
+            rivals.entry(Destination::of_key(self.tree, bucket, key)).or_default().upload_bytes +=
                 parts.bytes;
         }
 
         if !matches!(demand.kind, DemandKind::NewName { .. }) {
             for (file, put) in self.ledger.puts_of(quota) {
-                if !for_puts.spend(&self.tree, put.destination.directory, &put.destination.relative_path) {
+                if !for_puts.spend(self.tree, put.destination.directory, &put.destination.relative_path) {
                     break;
                 }
                 let bytes = self.ledger.booking(file).unfinished_bytes();
-                let rivals = rivals.entry(put.destination.resolve_again(&self.tree)).or_default();
+                let rivals = rivals.entry(put.destination.resolve_again(self.tree)).or_default();
                 rivals.put_bytes += bytes;
                 rivals.largest_put = rivals.largest_put.max(bytes);
             }
         }
         if let DemandKind::Put { destination, bytes } = demand.kind {
-            let rivals = rivals.entry(destination.resolve_again(&self.tree)).or_default();
+            let rivals = rivals.entry(destination.resolve_again(self.tree)).or_default();
             rivals.put_bytes += added.bytes;
             rivals.largest_put = rivals.largest_put.max(bytes + added.bytes);
         }
@@ -151,7 +151,7 @@ impl Namespace {
 
     /// The file at a destination, if this quota counts it.
     fn replaced_file(
-        &self,
+        self,
         quota: FileId,
         Destination { directory, relative_path: rest }: &Destination,
     ) -> Option<FileId> {
@@ -159,24 +159,6 @@ impl Namespace {
         let owner = self.tree.inodes()[&file].parent;
         // Replacing a part earns no credit. Otherwise a chain of uploads that replace each other's parts
         // would cost nothing.
-        (self.tree.encloses(quota, owner) && !self.is_in_uploads(owner)).then_some(file)
-    }
-
-    /// The uploads of a bucket with their keys, among at most this many entries.
-    pub(crate) fn uploads_in(&self, bucket: FileId, most: usize) -> impl Iterator<Item = (FileId, &[u8])> {
-        let all =
-            self.tree.child(bucket, UPLOADS.as_bytes()).into_iter().flat_map(|all| self.tree.entries(all));
-        all.take(most).filter(|(id, _)| self.tree.is_directory(*id)).filter_map(|(id, _)| {
-            let (_, key) =
-                self.tree.extras().get(&id)?.xattrs.iter().find(|(name, _)| name == UPLOAD_KEY_XATTR)?;
-            Some((id, &key[..]))
-        })
-    }
-
-    /// Whether a directory is that of the uploads of a bucket, or lies in one.
-    pub(crate) fn is_in_uploads(&self, directory: FileId) -> bool {
-        self.tree.upwards(directory).zip(self.tree.ancestors(directory)).any(|(child, parent)| {
-            self.tree.uploads().contains(parent) && self.tree.child(parent, UPLOADS.as_bytes()) == Some(child)
-        })
+        (self.tree.encloses(quota, owner) && !self.tree.is_in_uploads(owner)).then_some(file)
     }
 }

@@ -5,9 +5,9 @@
 //!
 //! With or without quotas, a file that has a live name does not count in a deleted tree.
 
+use super::{Quotas, QuotasMut};
 use crate::requests::{Description, PathUse, UsedPath};
 use crate::state::Step;
-use crate::state::namespace::Namespace;
 use crate::tree::route;
 use crate::{Answer, ROOT};
 use common::wire::client_master::Mutation;
@@ -19,38 +19,17 @@ use std::collections::BTreeSet;
 /// owning directory until one of their names changes.
 const SEARCHED_NAMES_MAX: usize = 100_000;
 
-impl Namespace {
-    fn has_link_quotas(&self, step: Step) -> bool {
-        step.has(Feature::LinkQuotas) && !self.quotas.is_empty()
-    }
-
-    /// Whether `reassign_links` needs the state from before a change.
-    pub(crate) fn may_move_links(&self, step: Step, mutation: &Mutation, change: &Description) -> bool {
-        let has_links = |used: &UsedPath| match self.tree.resolve(&used.path) {
-            Ok(id) if self.tree.is_directory(id) => {
-                matches!(used.usage, PathUse::Moves | PathUse::RemovesTree)
-            }
-            Ok(id) => self.tree.link_count(id) > 1,
-            Err(_) => false,
-        };
-        self.has_link_quotas(step)
-            && match mutation {
-                Mutation::Link { .. } | Mutation::Undelete { .. } => true,
-                Mutation::PutObject(put) => matches!(put.source, Source::Moved { .. }),
-                _ => change.paths.iter().any(has_links),
-            }
-    }
-
+impl QuotasMut<'_> {
     /// Gives hard-linked files their owning directory after a change. Given the state `before`, this may
     /// refuse the change, and the caller must then restore that state.
     pub(crate) fn reassign_links(
         &mut self,
         step: Step,
-        before: Option<&Namespace>,
+        before: Option<Quotas>,
         change: &Description,
     ) -> Answer<()> {
         let has_homes = step.has(Feature::Homes);
-        if !has_homes && !self.has_link_quotas(step) {
+        if !has_homes && !self.read().has_link_quotas(step) {
             return Ok(());
         }
 
@@ -59,17 +38,17 @@ impl Namespace {
         let has_crossed = |id: &FileId| {
             let is_deleted = || has_homes && self.tree.link_count(*id) == 0;
             let has_other_quotas =
-                |before: &Namespace| before.live_quotas_above(*id) != self.live_quotas_above(*id);
+                |before: Quotas| before.live_quotas_above(*id) != self.read().live_quotas_above(*id);
             self.tree.is_directory(*id) && (is_deleted() || before.is_some_and(has_other_quotas))
         };
-        let mut files = self.linked_files_in(renamed.iter().copied().filter(has_crossed).collect());
+        let mut files = self.read().linked_files_in(renamed.iter().copied().filter(has_crossed).collect());
         files.extend(renamed.into_iter().filter(|id| self.tree.link_count(*id) > 1));
 
         if has_homes {
             files.iter().for_each(|file| self.tree.move_usage_home(*file));
         }
 
-        if !self.has_link_quotas(step) {
+        if !self.read().has_link_quotas(step) {
             return Ok(());
         }
         if let Some(before) = before.filter(|_| !step.passes_quotas) {
@@ -85,10 +64,11 @@ impl Namespace {
         if !step.has(Feature::Homes) {
             return;
         }
-        for file in self.linked_files_in(vec![restored]) {
-            let quotas = self.live_quotas_above(self.tree.inodes()[&file].parent);
-            let may_own =
-                |at: &FileId| self.tree.encloses(restored, *at) && self.live_quotas_above(*at) == quotas;
+        for file in self.read().linked_files_in(vec![restored]) {
+            let quotas = self.read().live_quotas_above(self.tree.inodes()[&file].parent);
+            let may_own = |at: &FileId| {
+                self.tree.encloses(restored, *at) && self.read().live_quotas_above(*at) == quotas
+            };
             if let Some(first) = self.tree.first_live_directory(file).filter(may_own) {
                 self.tree.move_usage_to(file, first);
             }
@@ -99,7 +79,7 @@ impl Namespace {
     pub(crate) fn return_home(&mut self, file: FileId, directory: FileId) {
         let owner = self.tree.inodes()[&file].parent;
         self.tree.rank_first(file, directory);
-        if self.live_quotas_above(owner) == self.live_quotas_above(directory) {
+        if self.read().live_quotas_above(owner) == self.read().live_quotas_above(directory) {
             self.tree.move_usage_to(file, directory);
         }
     }
@@ -107,8 +87,9 @@ impl Namespace {
     /// Makes hard-linked files with a name below this directory count towards its new quota, even if they
     /// exceed it.
     pub(super) fn reassign_links_in(&mut self, step: Step, directory: FileId) {
-        if self.has_link_quotas(step) {
-            self.linked_files_in(vec![directory]).into_iter().for_each(|file| self.choose_owning_dir(file));
+        if self.read().has_link_quotas(step) {
+            let files = self.read().linked_files_in(vec![directory]);
+            files.into_iter().for_each(|file| self.choose_owning_dir(file));
         }
     }
 
@@ -116,7 +97,7 @@ impl Namespace {
     fn admit_links(
         &mut self,
         step: Step,
-        before: &Namespace,
+        before: Quotas,
         files: &BTreeSet<FileId>,
         change: &Description,
     ) -> Answer<()> {
@@ -125,51 +106,31 @@ impl Namespace {
             let route = route(&used.path).ok()?;
             self.tree.walk(route.from, route.names.split_last()?.1, &used.path).ok()
         });
-        let mut affected: BTreeSet<FileId> = directories.flat_map(|at| self.live_quotas_above(at)).collect();
+        let mut affected: BTreeSet<FileId> =
+            directories.flat_map(|at| self.read().live_quotas_above(at)).collect();
 
         for file in files.iter().copied() {
             let old = before.quotas_of_names(file);
-            let new = self.quotas_of_names(file);
+            let new = self.read().quotas_of_names(file);
             // Skip a file that gains no quota and was already split between unrelated quotas. Other files
             // need the check, since a move can separate nested quotas.
             if new.is_subset(&old) && !before.counts_towards(file, &old) {
                 continue;
             }
             self.choose_owning_dir(file);
-            if !self.counts_towards(file, &new) {
+            if !self.read().counts_towards(file, &new) {
                 return Err(Refusal::of_separate_quotas());
             }
             affected.extend(new.difference(&old));
         }
 
         affected.into_iter().try_for_each(|directory| {
-            let old = before.quota_usage(step, directory);
-            let new = self.quota_usage(step, directory);
+            let old = before.usage(step, directory);
+            let new = self.read().usage(step, directory);
             before
-                .within_quotas(step, directory, old, new, |at| at != directory)
-                .inspect_err(|_| self.quota_refusals.on_failed_check(directory))
+                .check_change(step, directory, old, new, |at| at != directory)
+                .inspect_err(|_| self.refusals.on_failed_check(directory))
         })
-    }
-
-    /// The quota directories at or above `directory`, nearest first. Empty for a deleted directory.
-    fn live_quotas_above(&self, directory: FileId) -> Vec<FileId> {
-        let mut all: Vec<FileId> = self.tree.upwards(directory).collect();
-        let is_live = all.last() == Some(&ROOT);
-        all.retain(|at| is_live && self.quotas.contains_key(at));
-        all
-    }
-
-    /// The quotas that apply to any of a file's names.
-    fn quotas_of_names(&self, file: FileId) -> BTreeSet<FileId> {
-        self.tree.parents(file).into_iter().flat_map(|directory| self.live_quotas_above(directory)).collect()
-    }
-
-    /// Whether a file counts towards all of these quotas, which are those of its names.
-    fn counts_towards(&self, file: FileId, quotas: &BTreeSet<FileId>) -> bool {
-        self.tree
-            .inodes()
-            .get(&file)
-            .is_some_and(|inode| self.live_quotas_above(inode.parent).len() >= quotas.len())
     }
 
     /// Makes the parent with the most quotas the file's owning directory, provided that all its current
@@ -177,9 +138,9 @@ impl Namespace {
     fn choose_owning_dir(&mut self, file: FileId) {
         let owner = self.tree.inodes()[&file].parent;
         let mut chosen = owner;
-        let mut quotas = self.live_quotas_above(owner);
+        let mut quotas = self.read().live_quotas_above(owner);
         for directory in self.tree.parents(file) {
-            let more = self.live_quotas_above(directory);
+            let more = self.read().live_quotas_above(directory);
             if more.len() > quotas.len() && more.ends_with(&quotas) {
                 chosen = directory;
                 quotas = more;
@@ -190,9 +151,53 @@ impl Namespace {
             self.tree.move_usage_to(file, chosen);
         }
     }
+}
+
+impl Quotas<'_> {
+    fn has_link_quotas(self, step: Step) -> bool {
+        step.has(Feature::LinkQuotas) && !self.limits.is_empty()
+    }
+
+    /// Whether `reassign_links` needs the state from before a change.
+    pub(crate) fn may_move_links(self, step: Step, mutation: &Mutation, change: &Description) -> bool {
+        let has_links = |used: &UsedPath| match self.tree.resolve(&used.path) {
+            Ok(id) if self.tree.is_directory(id) => {
+                matches!(used.usage, PathUse::Moves | PathUse::RemovesTree)
+            }
+            Ok(id) => self.tree.link_count(id) > 1,
+            Err(_) => false,
+        };
+        self.has_link_quotas(step)
+            && match mutation {
+                Mutation::Link { .. } | Mutation::Undelete { .. } => true,
+                Mutation::PutObject(put) => matches!(put.source, Source::Moved { .. }),
+                _ => change.paths.iter().any(has_links),
+            }
+    }
+
+    /// The quota directories at or above `directory`, nearest first. Empty for a deleted directory.
+    fn live_quotas_above(self, directory: FileId) -> Vec<FileId> {
+        let mut all: Vec<FileId> = self.tree.upwards(directory).collect();
+        let is_live = all.last() == Some(&ROOT);
+        all.retain(|at| is_live && self.limits.contains_key(at));
+        all
+    }
+
+    /// The quotas that apply to any of a file's names.
+    fn quotas_of_names(self, file: FileId) -> BTreeSet<FileId> {
+        self.tree.parents(file).into_iter().flat_map(|directory| self.live_quotas_above(directory)).collect()
+    }
+
+    /// Whether a file counts towards all of these quotas, which are those of its names.
+    fn counts_towards(self, file: FileId, quotas: &BTreeSet<FileId>) -> bool {
+        self.tree
+            .inodes()
+            .get(&file)
+            .is_some_and(|inode| self.live_quotas_above(inode.parent).len() >= quotas.len())
+    }
 
     /// The files in these trees that have names in several directories.
-    fn linked_files_in(&self, mut directories: Vec<FileId>) -> BTreeSet<FileId> {
+    fn linked_files_in(self, mut directories: Vec<FileId>) -> BTreeSet<FileId> {
         let mut files = BTreeSet::new();
         let mut searched = 0;
         while let Some(directory) = directories.pop() {
