@@ -204,7 +204,7 @@ fn emit_other_tables(state: &Metadata, out: &mut Sink<Part>) -> Result<(), Stopp
     parts(rows_of(&stores.details), Part::StoreDetails, out)?;
 
     state.access().emit_members(out)?;
-    parts(rows_of(namespace.orphan_roots()), Part::OrphanRoots, out)?;
+    parts(rows_of(namespace.client_roots().orphan_roots()), Part::OrphanRoots, out)?;
     state.access().emit_rotation(out)?;
 
     parts(rows_of(state.sharing().delegations().holders()), Part::DelegationHolders, out)?;

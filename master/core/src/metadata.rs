@@ -204,7 +204,7 @@ impl Metadata {
             }
             Command::Event(event) => {
                 let NewEvent { note, path, change } = &**event;
-                let roots = self.namespace.client_roots_above(&self.access, path.as_deref());
+                let roots = self.namespace.client_roots().above(&self.access, path.as_deref());
                 let is_repeated =
                     entry.command.request().is_some_and(|request| self.journal.is_answered(request));
                 let reply = match change.clone() {

@@ -72,7 +72,9 @@ impl DelegationOps<'_> {
                 if let (Some(by), MasterReply::Delegation(DelegationReply::Reserved { files, .. })) =
                     (by, &reply)
                 {
-                    files.iter().for_each(|(file, _)| self.namespace.set_orphan_root(*file, by.root));
+                    files.iter().for_each(|(file, _)| {
+                        self.namespace.client_roots_mut().set_orphan_root(*file, by.root)
+                    });
                     // A mount can use reserved files in any directory, so charge them to the quotas of its
                     // root, which always apply.
                     files

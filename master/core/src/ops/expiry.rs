@@ -93,7 +93,7 @@ impl ExpiryOps<'_> {
             // versions set it to the modification time of the directory.
             let now = if !self.step.has(Feature::LimitedClients) { inode.mtime_ns } else { now };
             if !self.namespace.tree_mut().unlink(file, &name, now).1 {
-                self.namespace.record_orphan_root(self.access, child, file);
+                self.namespace.client_roots_mut().record_orphan_root(self.access, child, file);
                 self.namespace.quotas_mut().charge(self.step, child, file);
                 self.namespace.trash_mut().mark_for_deletion(child);
             }
@@ -110,7 +110,7 @@ impl ExpiryOps<'_> {
         self.namespace.tree_mut().remove_inode(file);
         self.namespace.forget_settings(file);
         self.history.retention_mut().forget_directory(file);
-        self.namespace.forget_orphan_root(self.access, file);
+        self.namespace.client_roots_mut().forget_orphan_root(self.access, file);
     }
 
     fn trees(&self) -> Trees<'_> {

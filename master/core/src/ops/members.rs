@@ -98,7 +98,7 @@ impl MemberOps<'_> {
         let root = self.access.root_of(who);
         self.access.forget(who);
         if let Some(root) = root {
-            self.namespace.forget_client_root(self.access, root);
+            self.namespace.client_roots_mut().forget_client_root(self.access, root);
         }
     }
 

@@ -195,7 +195,7 @@ impl NameOps<'_> {
         let (old, named) = self.namespace.tree_mut().unlink(parent, name, now);
         self.sharing.delegations_mut().take(old);
         if !named {
-            self.namespace.record_orphan_root(self.access, old, parent);
+            self.namespace.client_roots_mut().record_orphan_root(self.access, old, parent);
             self.namespace.quotas_mut().charge(self.step, old, parent);
         }
         (old, named)

@@ -140,10 +140,6 @@ impl Namespace {
         &mut self.unnamed
     }
 
-    pub(crate) fn orphan_roots(&self) -> &OrdMap<FileId, FileId> {
-        &self.orphan_roots
-    }
-
     pub(crate) fn new_inode(&mut self, inode: Inode) -> FileId {
         let id = FileId(self.next_file);
         self.next_file += 1;

@@ -129,8 +129,14 @@ impl AffectedEntries<'_> {
             let Some(next) = self.tree.child(new, name) else { break };
             new = next;
         }
-        let stays: Vec<FileId> = self.trees.namespace.enclosing_dirs(new).collect();
-        let left = self.trees.namespace.enclosing_dirs(moved).skip(1).filter(|at| !stays.contains(at));
+        let stays: Vec<FileId> = self.trees.namespace.client_roots().enclosing_dirs(new).collect();
+        let left = self
+            .trees
+            .namespace
+            .client_roots()
+            .enclosing_dirs(moved)
+            .skip(1)
+            .filter(|at| !stays.contains(at));
         let place =
             |directory| AffectedEntry { directory, name: None, inode: None, kind: CacheEffect::MovedOut };
         self.list.extend(left.map(place));

@@ -48,7 +48,7 @@ impl MemberOps<'_> {
     fn remove_s3_keys(&mut self) {
         let keys = self.access.take_s3_keys();
         for key in keys.values().filter(|key| key.rights.root != FileId::ROOT) {
-            self.namespace.forget_client_root(self.access, key.rights.root);
+            self.namespace.client_roots_mut().forget_client_root(self.access, key.rights.root);
         }
     }
 }

@@ -34,7 +34,7 @@ impl Mutations<'_> {
                 MasterReply::AttrAndChunk { attr, chunk },
                 Mutation::CreateUnnamed { .. } | Mutation::BeginPut { .. },
             ) if by.root != FileId::ROOT => {
-                self.namespace.set_orphan_root(attr.file, by.root);
+                self.namespace.client_roots_mut().set_orphan_root(attr.file, by.root);
                 MasterReply::AttrAndChunk { attr, chunk }
             }
             (MasterReply::Done, Mutation::ReportWrites { .. }) => self.answer_write_reports(by, requested),

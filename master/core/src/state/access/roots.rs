@@ -32,7 +32,7 @@ impl Access {
         let has_secrets = !self.secrets.is_empty();
         require(has_secrets, Code::BadArgument, "clients cannot be limited to a directory")?;
         require(!rights.admin, Code::BadArgument, "an administrator cannot be limited to a directory")?;
-        namespace.require_live_directory(rights.root)
+        namespace.client_roots().require_live_directory(rights.root)
     }
 
     pub(crate) fn has_client_roots(&self) -> bool {

@@ -72,7 +72,7 @@ impl Access {
         }
 
         self.may_name_client(&new.name)?;
-        namespace.require_live_directory(new.root)?;
+        namespace.client_roots().require_live_directory(new.root)?;
         if self.s3_keys.len() >= S3_KEYS_MAX {
             return refuse(Code::Busy, "the cluster has its most S3 keys; remove some");
         }

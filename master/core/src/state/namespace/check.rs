@@ -11,7 +11,7 @@ impl Namespace {
     pub(crate) fn check(&self, step: Step, access: &Access) {
         self.check_tree();
         self.tree.check_indexes();
-        self.check_orphan_roots(access);
+        self.client_roots().check(access);
         self.ledger.check(step, &self.tree, &self.unnamed, &self.trash);
         self.check_settings();
         self.trash.check(&self.tree, step.rules);
