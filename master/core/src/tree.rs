@@ -3,6 +3,7 @@
 //! changes.
 
 mod attribute_totals;
+mod check;
 mod data_times;
 mod homes;
 pub(crate) mod inode;
