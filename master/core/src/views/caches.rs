@@ -129,14 +129,9 @@ impl AffectedEntries<'_> {
             let Some(next) = self.tree.child(new, name) else { break };
             new = next;
         }
-        let stays: Vec<FileId> = self.trees.namespace.client_roots().enclosing_dirs(new).collect();
-        let left = self
-            .trees
-            .namespace
-            .client_roots()
-            .enclosing_dirs(moved)
-            .skip(1)
-            .filter(|at| !stays.contains(at));
+        let roots = self.trees.namespace.client_roots();
+        let stays: Vec<FileId> = roots.enclosing_dirs(new).collect();
+        let left = roots.enclosing_dirs(moved).skip(1).filter(|at| !stays.contains(at));
         let place =
             |directory| AffectedEntry { directory, name: None, inode: None, kind: CacheEffect::MovedOut };
         self.list.extend(left.map(place));

@@ -36,15 +36,13 @@ impl<'s> Trees<'s> {
     /// Whether an inode of the live tree or of a snapshot lies within a directory. In a snapshot, it must lie
     /// below the snapshot's own directory: only there the snapshot protects the contents of files.
     pub(crate) fn is_within(self, root: FileId, inode: FileId) -> bool {
+        let roots = self.namespace.client_roots();
         match inode.snapshot_and_file() {
-            (0, inode) => self.namespace.client_roots().is_live_within(root, inode),
+            (0, inode) => roots.is_live_within(root, inode),
             // The list of a directory's snapshots.
-            (FileId::SNAPSHOT_MAX, directory) => {
-                self.namespace.client_roots().is_live_within(root, directory)
-            }
+            (FileId::SNAPSHOT_MAX, directory) => roots.is_live_within(root, directory),
             (number, inode) => self.history.snapshots().get(&number).is_some_and(|snapshot| {
-                self.namespace.client_roots().is_live_within(root, snapshot.head.root)
-                    && snapshot.contains(inode)
+                roots.is_live_within(root, snapshot.head.root) && snapshot.contains(inode)
             }),
         }
     }

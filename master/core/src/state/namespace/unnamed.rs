@@ -6,6 +6,9 @@ use common::FileId;
 use common::limits::{ORPHAN_MS, ORPHAN_UNEXTENDED_FULL_MS, ORPHAN_UNEXTENDED_MS};
 use imbl::OrdMap;
 
+/// Maximum number of abandoned puts that the leader examines at a time, oldest first.
+const SILENT_PUTS_MAX: usize = 10_000;
+
 /// The value of `ExpiryCutoffs::orphans_ns` at a time. Files that no client has asked to keep go sooner while
 /// their space is needed.
 pub fn orphan_cutoff_ns(now_ns: u64, is_space_needed: bool) -> u64 {
@@ -96,9 +99,9 @@ impl UnnamedFiles {
         self.files.get(&file).is_some_and(|(at, why)| *why == UnnamedReason::Put && *at < ns)
     }
 
-    /// The puts that were last renewed before this log time, oldest first.
-    pub fn puts_before(&self, ns: u64) -> impl Iterator<Item = FileId> {
-        self.renewed_before(ExpiryQueue::Puts, ns)
+    /// The puts whose writers should have renewed them since this log time, and have not, oldest first.
+    pub fn silent_puts(&self, claimed_ns: u64) -> impl Iterator<Item = FileId> {
+        self.renewed_before(ExpiryQueue::Puts, claimed_ns).take(SILENT_PUTS_MAX)
     }
 
     fn renewed_before(&self, queue: ExpiryQueue, ns: u64) -> impl Iterator<Item = FileId> {

@@ -62,7 +62,11 @@ impl ReclaimSearch {
         self.crowded_stores.extend(round.crowded_stores());
 
         round.count_trash_over_quota();
-        let puts = contents.namespace.silent_puts(claimed_ns).filter(|file| round.count_unnamed_file(*file));
+        let puts = contents
+            .namespace
+            .unnamed()
+            .silent_puts(claimed_ns)
+            .filter(|file| round.count_unnamed_file(*file));
         let mut reclaim =
             Reclaim { cutoff_ns: claimed_ns, puts: puts.take(RECLAIMED_ITEMS_MAX).collect(), trash: vec![] };
 

@@ -5,13 +5,10 @@ use crate::Reclaim;
 use crate::state::Step;
 use crate::state::namespace::Namespace;
 use crate::state::namespace::trash::TrashKey;
-use common::FileId;
 use common::limits::ORPHAN_UNEXTENDED_FULL_MS;
 
 /// Maximum number of trash entries, of puts, and of open-file reports that one log entry removes.
 pub(crate) const RECLAIMED_ITEMS_MAX: usize = 1000;
-/// Maximum number of abandoned puts that the leader examines at a time, oldest first.
-const SILENT_PUTS_MAX: usize = 10_000;
 
 impl Namespace {
     /// The command that trims each quota's trash and expires old reports, if there is work. `claimed_ns` is
@@ -21,11 +18,6 @@ impl Namespace {
         let trash: Vec<TrashKey> = beyond.take(RECLAIMED_ITEMS_MAX).collect();
         let is_idle = trash.is_empty() && self.ledger.report_before(claimed_ns).is_none();
         (!is_idle).then_some(Reclaim { cutoff_ns: claimed_ns, trash, puts: vec![] })
-    }
-
-    /// The puts whose writers should have renewed them since this log time, and have not.
-    pub(crate) fn silent_puts(&self, claimed_ns: u64) -> impl Iterator<Item = FileId> {
-        self.unnamed.puts_before(claimed_ns).take(SILENT_PUTS_MAX)
     }
 
     /// Applies `Command::Reclaim`. This only marks files; `expire` deletes them in bounded steps.
