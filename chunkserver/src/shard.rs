@@ -16,6 +16,7 @@ mod queue;
 pub(crate) mod reader;
 mod received;
 pub(crate) mod slow;
+mod stages;
 mod transport;
 
 use crate::config::Config;
@@ -360,6 +361,9 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
     crate::io::buffers::trim_heap_in_background();
     tokio::task::spawn_local(timer(shard.clone()));
     tokio::task::spawn_local(incoming::accept(shard.clone(), listener));
+    if stages::are_logged() {
+        shard.feed(Input::RecordStages);
+    }
     if let Some(cursor) = scrub_cursor {
         shard.feed(Input::ResumeScrub(cursor));
     }
@@ -508,11 +512,13 @@ impl Shard {
 
     /// Like `feed`, for a message that has arrived through this lane.
     fn feed_from(self: &Rc<Self>, lane: Option<usize>, input: Input) {
+        stages::log_input(self.id.get(), &input);
         let mut out = self.outbox.take();
         let deadline = {
             let mut node = self.node.borrow_mut();
             let was_seeking = node.is_disk_seeking();
             node.step(now(), input, &mut out);
+            node.stages().iter().for_each(|stage| stages::log_stage(self.id.get(), *stage));
             if node.is_disk_seeking() != was_seeking {
                 let kind = if was_seeking { "fast" } else { "seeking" };
                 tracing::info!(store = %self.id.get(), kind, "measured the kind of the disk");
@@ -547,6 +553,7 @@ impl Shard {
                     };
                     let len = data.iter().map(|d| d.len()).sum();
                     let began = queue.finish_request(request);
+                    stages::log_reply(self.id.get(), began, &msg);
                     self.counters.borrow_mut().on_reply(&msg, len, began.map(|began| began.at));
                     if let Some(began) = began.filter(|began| began.at.elapsed() >= SLOW_THRESHOLD) {
                         self.record_slow_request(began);

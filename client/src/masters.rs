@@ -10,6 +10,7 @@ pub(crate) mod credentials;
 pub(crate) mod deadlines;
 pub(crate) mod master_list;
 pub(crate) mod name_cache;
+mod stages;
 pub(crate) mod store_table;
 
 use crate::support::boot_time::boot_time;
@@ -259,10 +260,17 @@ impl Masters {
         let may_send = || {
             let mut attempts = attempts.lock().expect("never poisoned");
             let now = boot_time();
-            if attempts.have_begun() && matches!(request, MasterRequest::Mutate { .. }) {
-                self.has_resent_change.store(true, Ordering::Release);
+            let is_retry = attempts.have_begun();
+            let may_begin = attempts.begin(now);
+            if let MasterRequest::Mutate { request, .. } = request {
+                if is_retry {
+                    self.has_resent_change.store(true, Ordering::Release);
+                }
+                if may_begin {
+                    stages::log_attempt(*request, is_retry);
+                }
             }
-            attempts.begin(now)
+            may_begin
         };
         let mut answer = std::pin::pin!(self.group.ask_while(&may_send, sent, wait, deadline));
 
@@ -459,6 +467,8 @@ impl Masters {
                     self.ask_with_retries(&withdrawal, lease_ref, deadline, &attempts).await
                 }
             };
+            stages::log_outcome(request, done.as_ref().map(|(reply, _)| reply));
+
             match done {
                 // The masters have expired this client, for example a mount that was idle overnight. A retry
                 // under a new id is safe: had they applied an earlier attempt, they would remember the client

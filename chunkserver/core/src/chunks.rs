@@ -2,6 +2,7 @@
 //! `ChangeTracker` sees every change.
 
 use crate::context::Context;
+use crate::io::Stage;
 use crate::replica::{ChangeTracker, Chunk, ForkTarget, Replica, ReplicaMut, Replicas};
 use crate::store::OnDurable;
 use crate::store::format::Record;
@@ -90,6 +91,8 @@ impl Chunks {
     /// Creates a chunk with its first configuration on this store. It is durable with the next batch of the
     /// log.
     pub fn create(&mut self, config: ChunkConfig, ticket: OnDurable, cx: &mut Context) -> ReplicaMut<'_> {
+        let ChunkConfig { handle, epoch, primary, .. } = config;
+        cx.record_stage(Stage::Created { handle, epoch, primary });
         cx.store.record(&Record::Config(config.clone()), ticket);
         self.replace(Chunk::new(ChunkState::new(config)), cx)
     }

@@ -32,7 +32,7 @@ pub(crate) use staging::{PushedFragment, Upstream, piece_len};
 pub(crate) use tasks::Task;
 pub(crate) use timers::Timer;
 
-use crate::io::{MasterQuery, Outbox, Output, QueryKind};
+use crate::io::{MasterQuery, Outbox, Output, QueryKind, Stage};
 use crate::server::renewal::Lease;
 use crate::store::Store;
 use crate::store::state::ChunkState;
@@ -89,6 +89,8 @@ pub(crate) struct Context {
     pub tasks: VecDeque<Task>,
     /// The outputs of the present step. It is empty between steps.
     pub out: Outbox,
+    /// The stages that the present or last step has reached. `None` before `Input::RecordStages`.
+    pub stages: Option<Vec<Stage>>,
 }
 
 /// The health of other stores, as this store has observed it.
@@ -174,6 +176,7 @@ impl Context {
             streams: Streams::default(),
             tasks: VecDeque::new(),
             out: vec![],
+            stages: None,
         }
     }
 
@@ -210,6 +213,13 @@ impl Context {
     /// Queues a task, which the node runs when the current handler has returned.
     pub fn defer(&mut self, task: Task) {
         self.tasks.push_back(task);
+    }
+
+    /// Records a stage for the debug log, if that is on.
+    pub fn record_stage(&mut self, stage: Stage) {
+        if let Some(stages) = &mut self.stages {
+            stages.push(stage);
+        }
     }
 
     /// Sends a query to the masters. Returns the number that their response will carry.

@@ -5,12 +5,12 @@ use crate::server::renewal::{HeartbeatAnswer, Renewed};
 use bytes::Bytes;
 use common::limits::DRIFT_PERCENT;
 use common::wire::ChunkConfig;
-use common::wire::chunk_chunk::Peer;
+use common::wire::chunk_chunk::{Peer, WriteOp};
 use common::wire::chunk_master::{CopyList, StoreReply, StoreRequest};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::local::ValidityUpdate;
 use common::wire::strips::{CodedConfig, JobReport};
-use common::{ChunkHandle, Code, Epoch, Refusal, Serial, SessionId, Span, StoreId, Time};
+use common::{ChunkHandle, Code, Epoch, Refusal, RequestId, Serial, SessionId, Span, StoreId, Time};
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
@@ -130,6 +130,8 @@ pub enum Input {
     FileLost(String),
     /// The store finds out whether its disk seeks, now and from time to time. Until then it counts as fast.
     BeginProbes,
+    /// From now on, `Node::stages` tells what each step has reached. That changes no output.
+    RecordStages,
     /// Replaces the guess of the disk's kind until probes say otherwise. For simulations.
     AssumeDisk(DiskProfile),
     /// The scrub continues where that of an earlier process was.
@@ -193,6 +195,33 @@ pub enum Output {
     Disk(DiskOp),
     /// A write or flush has failed, so the store is out of service.
     Failed(String),
+}
+
+/// A stage of a chunk or write that the outputs do not show, for the debug log of the I/O layer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// The store has created its replica, which is still empty.
+    Created { handle: ChunkHandle, epoch: Epoch, primary: StoreId },
+    /// This store, the primary, has given the write its sequence number.
+    Sequenced(NumberedWrite),
+    /// The write and its data are on this store's disk.
+    Durable(NumberedWrite),
+    /// This store, the primary, has learned that the write is durable at all replicas.
+    Committed(NumberedWrite),
+}
+
+/// A client's write, with its place in the order of its chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NumberedWrite {
+    pub request: RequestId,
+    pub handle: ChunkHandle,
+    pub serial: Serial,
+}
+
+impl NumberedWrite {
+    pub(crate) fn of(handle: ChunkHandle, op: &WriteOp) -> NumberedWrite {
+        NumberedWrite { request: op.request, handle, serial: op.serial }
+    }
 }
 
 /// How far a pass of the scrub has come.

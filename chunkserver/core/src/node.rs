@@ -102,6 +102,7 @@ impl Node {
     pub fn step(&mut self, now: Time, input: Input, out: &mut Outbox) {
         self.cx.now = self.cx.now.max(now);
         self.cx.out = std::mem::take(out);
+        self.cx.stages.iter_mut().for_each(Vec::clear);
         self.cx.store.queue.set_time(self.cx.now);
         let earlier_outputs = self.cx.out.len();
 
@@ -145,6 +146,7 @@ impl Node {
             }
             Input::ChunkWithoutFile { handle, number } => self.on_chunk_without_file(handle, number),
             Input::BeginProbes => self.cx.store.queue.begin_probes(),
+            Input::RecordStages => _ = self.cx.stages.get_or_insert_default(),
             Input::AssumeDisk(profile) => self.cx.store.queue.assume(profile),
             Input::ResumeScrub(cursor) => self.upkeep.scrub.resume(cursor),
             Input::ConnClosed(conn) => {

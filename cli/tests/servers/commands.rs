@@ -5,6 +5,7 @@ mod basic_commands;
 mod cluster_directories;
 mod completions;
 mod configurations;
+mod debug_log;
 mod diag;
 mod expiring_files;
 mod files;

@@ -100,8 +100,13 @@ impl ChunkIo {
         if may_overtake {
             conn = self.conns.spread(chain[0], conn, Transfer::Write);
         }
+
+        let chunk = config.handle;
+        tracing::debug!(
+            %request, %chunk, to = %chain[0], stores = chain.len(), "sending the data of a write"
+        );
         let mut answers = vec![];
-        for Fragment { message, payload } in Fragments::new(request, config.handle, chain, data) {
+        for Fragment { message, payload } in Fragments::new(request, chunk, chain, data) {
             let sent = self.send_to_store(&conn, config, chain[0], message, vec![payload]).await;
             answers.push(sent.map_err(push_again)?);
         }
@@ -128,6 +133,7 @@ impl ChunkIo {
                 }
             }
         }
+        tracing::debug!(%request, %chunk, "the data of a write is staged");
         turn.on_delivered();
         Ok(())
     }

@@ -139,12 +139,19 @@ impl ChunkIo {
 
                 let primary = config.primary;
                 let handle = config.handle;
+                let request = write.request.id();
+                tracing::debug!(%request, chunk = %handle, offset, bytes = data.len(), "beginning a write");
                 let what = std::fmt::from_fn(move |f| write!(f, "{primary} to write to {handle}"));
                 let written = self
                     .masters
                     .waits()
                     .report_if_slow(what, self.write_until_answered(&write, config))
                     .await;
+                if let Err(error) = &written {
+                    tracing::debug!(
+                        %request, chunk = %handle, refusal = ?error.code(), "a write is not acknowledged"
+                    );
+                }
 
                 if written.as_ref().is_err_and(|error| error.code().is_none()) {
                     self.writer.mark_doubtful(&session);
@@ -255,6 +262,7 @@ impl ChunkIo {
             };
             // The retry has the same request number, so the write still takes effect only once.
             if refusal.is_some_and(|r| r.code == Code::DiskFull) && self.pause_for_space(deadline).await {
+                tracing::debug!(%request, chunk = %handle, "retrying a write after a wait for space");
                 continue;
             }
 
@@ -280,8 +288,9 @@ impl ChunkIo {
             self.retries.fetch_add(1, Ordering::Relaxed);
             may_be_done |= sent && failure.refusal.as_ref().is_none_or(|r| !was_refused_at_once(r.code));
             tracing::debug!(
-                chunk = %config.handle, epoch = config.epoch.0, primary = %config.primary, %request, pushed,
-                ms = began.elapsed().as_millis() as u64, next = ?failure.retry, last = failure.reason, "retrying a write"
+                %request, chunk = %handle, epoch = %config.epoch, primary = %config.primary, pushed,
+                ms = began.elapsed().as_millis() as u64, next = ?failure.retry, last = failure.reason,
+                "retrying a write"
             );
 
             if let (RetryAction::GiveUp, Some(refusal)) = (failure.retry, &failure.refusal) {
@@ -356,8 +365,17 @@ impl ChunkIo {
         let len = write.data.len() as u32;
         let msg = ClientChunk::Write { request, lowest, handle, offset, len, inline, create };
 
+        tracing::debug!(
+            %request, chunk = %handle, epoch = %config.epoch, primary = %config.primary,
+            "asking the primary to commit a write"
+        );
         match self.call_store(config, config.primary, msg, payload, WRITE_TIMEOUT).await? {
-            ClientChunkReply::Written { offset, .. } => Ok(Ok(offset)),
+            ClientChunkReply::Written { offset, serial, replicas, .. } => {
+                tracing::debug!(
+                    %request, chunk = %handle, %serial, offset, replicas, "a write is acknowledged"
+                );
+                Ok(Ok(offset))
+            }
             ClientChunkReply::Refused(refusal) => {
                 let failure = FailedAttempt::refused(refusal.clone());
                 if failure.retry == RetryAction::GiveUp { Ok(Err(refusal.into())) } else { Err(failure) }

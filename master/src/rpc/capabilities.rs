@@ -27,7 +27,7 @@ pub(super) fn access_list_for(access: &Access, store: StoreId) -> AccessList {
 
 /// The chunks that a reply mentions. The match has no wildcard, so that each new kind of reply has to be
 /// classified.
-fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
+pub(super) fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
     match reply {
         MasterReply::AttrAndChunk { attr: _, chunk } => chunk.iter().map(|chunk| &chunk.config).collect(),
         MasterReply::Chunk(chunk) => vec![&chunk.config],

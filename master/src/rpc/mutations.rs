@@ -3,6 +3,7 @@
 //! fence. `LockRequests` sees each mutation before and after its entry.
 
 use super::authorizer::Authorizer;
+use super::capabilities::chunk_configs;
 use super::client::Caller;
 use super::denied::{RpcResult, refusal};
 use super::events::PendingEvent;
@@ -11,10 +12,12 @@ use super::reader::{StateReader, UNSUPPORTED};
 use crate::leader::delegation_waits::DelegationRecaller;
 use crate::leader::{Leader, NotServing};
 use crate::server::invalidation::InvalidationProof;
+use crate::server::metrics::variant_name;
 use crate::server::{LOG_RESERVED_BYTES, Master};
+use common::wire::ChunkConfig;
 use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::delegation::DelegationRequest;
-use common::{ClientId, Code, Feature, RequestId};
+use common::{ChunkHandle, ClientId, Code, Feature, RequestId};
 use master_core::leader::{Admission, still_delegated};
 use master_core::{
     ClientScope, Command, DelegationConflict, Description, Metadata, Reply, describe_mutation, require,
@@ -65,7 +68,7 @@ impl Mutations {
     /// because a rename may precede it.
     pub(super) async fn mutate(&self, caller: Caller<'_>, change: Change<'_>) -> RpcResult {
         let Change { request, lowest, mutation, event } = change;
-        tracing::debug!(%request, "checking a change");
+        tracing::debug!(%request, kind = %variant_name(mutation.unconditional()), "checking a change");
         let limits = caller.limits;
         let Description { validation_error: flaw, rules_min: rules, grows_state: grows, .. } =
             describe_mutation(&mutation);
@@ -139,6 +142,7 @@ impl Mutations {
             let Reply::Client(reply) = reply else { unreachable!("a mutation has a client's answer") };
 
             tracing::debug!(%request, refusal = ?refusal_code(&reply), "the entry of a change is applied");
+            log_chunks(request, &reply);
             if let Some(cache) = &mut cache {
                 cache.read_back(&self.leader, term, places);
             }
@@ -156,7 +160,11 @@ impl Mutations {
     ) -> Result<Option<DelegationConflict>, NotServing> {
         loop {
             let Some(conflict) = admission.next_recall(&self.leader.state()) else { return Ok(None) };
-            tracing::debug!(request = %admission.request(), ?conflict, "recalling a delegation for a change");
+            // The conflict's debug output would show the holder's complete id, which is secret.
+            tracing::debug!(
+                request = %admission.request(), holder = %conflict.holder, directory = %conflict.directory,
+                "recalling a delegation for a change"
+            );
             // Only the leader knows whether the holder is alive.
             self.leader.ensure_linearizable().await?;
 
@@ -214,6 +222,22 @@ fn returning_holder(mutation: &Mutation) -> Option<ClientId> {
             | DelegationRequest::Batch { holder, .. },
         ) => Some(*holder),
         _ => None,
+    }
+}
+
+/// Logs the chunks in the reply to a change. These lines join its request id to the writes that follow, which
+/// have ids of their own.
+fn log_chunks(request: RequestId, reply: &MasterReply) {
+    if !tracing::enabled!(tracing::Level::DEBUG) {
+        return;
+    }
+    for ChunkConfig { handle, epoch, primary, members, .. } in chunk_configs(reply) {
+        if *handle != ChunkHandle::HOLE {
+            let replicas = members.len();
+            tracing::debug!(
+                %request, chunk = %handle, %epoch, %primary, replicas, "a change returns a chunk"
+            );
+        }
     }
 }
 

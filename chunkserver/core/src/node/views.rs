@@ -1,6 +1,6 @@
 //! Read-only views of a node between its steps: statistics, chunks, and a check of its invariants.
 
-use crate::io::ScrubCursor;
+use crate::io::{ScrubCursor, Stage};
 use crate::node::Node;
 use crate::store::Store;
 use crate::store::alloc::Blocks;
@@ -139,6 +139,11 @@ impl Node {
     /// the chunk's primary, or there was no such replica.
     pub fn last_straggler(&self, handle: ChunkHandle) -> Option<(StoreId, Time)> {
         self.chunks.get(handle)?.primary()?.last_straggler()
+    }
+
+    /// The stages that the last step has reached, in order. There are none before `Input::RecordStages`.
+    pub fn stages(&self) -> &[Stage] {
+        self.cx.stages.as_deref().unwrap_or_default()
     }
 
     pub fn stats(&self) -> Stats {

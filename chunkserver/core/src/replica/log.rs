@@ -1,6 +1,7 @@
 //! A chunk's records in the store's log: its configuration, its writes, and its commit point.
 
 use crate::context::{Context, Task};
+use crate::io::{NumberedWrite, Stage};
 use crate::replica::{ChunkMut, ReplicaMut};
 use crate::store::OnDurable;
 use crate::store::alloc::Blocks;
@@ -128,10 +129,9 @@ impl ReplicaMut<'_> {
     pub fn on_write_durable(&mut self, point: LogPoint, cx: &mut Context) {
         let (origin, serial) = point;
         let chunk = &mut self.chunk;
-        // A takeover has removed the record in the meantime.
-        if chunk.state.tail_record(serial).is_none_or(|r| r.op.origin != origin) {
-            return;
-        }
+        // A takeover may have removed the record in the meantime.
+        let Some(record) = chunk.state.tail_record(serial).filter(|r| r.op.origin == origin) else { return };
+        cx.record_stage(Stage::Durable(NumberedWrite::of(chunk.handle(), &record.op)));
         chunk.durable = chunk.durable.max(serial);
         match self.primary {
             Some(primary) => primary.on_write_durable(chunk, cx),

@@ -2,6 +2,7 @@
 
 use super::followers::Follower;
 use crate::context::{ClientRequest, Context, Timer, WriteWaiter};
+use crate::io::{NumberedWrite, Stage};
 use crate::replica::{Chunk, ChunkMut, Primary};
 use crate::store::format::{Inline, RecordPlace};
 use crate::store::state::ChunkState;
@@ -110,6 +111,7 @@ impl Primary {
             self.set_ack_timer(chunk, cx);
         }
 
+        cx.record_stage(Stage::Sequenced(NumberedWrite { request: id, handle, serial }));
         chunk.append(WriteOp { origin, serial, request: id, lowest, offset: at, len }, place, cx);
         self.sent_commit_point = chunk.state.committed();
         for to in chunk.other_replicas(cx.id) {
@@ -171,6 +173,7 @@ impl Primary {
         if held > chunk.state.committed() {
             let replicas = chunk.config().members.len() as u8;
             for record in chunk.state.tail.iter().take_while(|r| r.op.serial <= held) {
+                cx.record_stage(Stage::Committed(NumberedWrite::of(chunk.handle(), &record.op)));
                 let WriteOp { request, offset, len, serial, .. } = record.op;
                 let written = ClientChunkReply::Written { offset, len, serial, replicas };
                 for writer in self.write_waiters.remove(&request).unwrap_or_default() {
