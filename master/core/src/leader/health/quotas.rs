@@ -36,9 +36,9 @@ impl QuotaUse {
     pub fn of_all(state: &Metadata, now_ns: u64) -> Vec<QuotaUse> {
         let namespace = state.namespace();
         let now_ns = now_ns.max(state.clock_ns());
-        let live = namespace.quotas().iter().filter(|(id, _)| namespace.tree().is_live(**id));
+        let live = namespace.quotas().limits().iter().filter(|(id, _)| namespace.tree().is_live(**id));
         let mut all = Vec::from_iter(live.map(|(id, limits)| {
-            let used = namespace.quota_usage(state.step(), *id);
+            let used = namespace.quotas().usage(state.step(), *id);
             let refused = namespace.quota_refusals().of(*id);
             let age_ms = refused.map(|refused| now_ns.saturating_sub(refused.last_ns) / 1_000_000);
             let stops_writes = limits.bytes == Some(0) || limits.entries == Some(0);

@@ -18,7 +18,6 @@ use super::unnamed::UnnamedFiles;
 use crate::Answer;
 use crate::state::Step;
 use crate::tree::Tree;
-use crate::tree::totals::Totals;
 use common::FileId;
 use common::wire::client_master::Quota;
 use imbl::OrdMap;
@@ -56,21 +55,12 @@ impl Namespace {
         let Namespace { quotas, ledger, tree, quota_refusals, unnamed, trash, .. } = self;
         QuotasMut { limits: quotas, ledger, tree, refusals: quota_refusals, unnamed, trash }
     }
-
-    /// `Quotas::usage`, for the checks of health.
-    pub(crate) fn quota_usage(&self, step: Step, quota: FileId) -> Totals {
-        self.quotas().usage(step, quota)
-    }
 }
 
 impl<'a> Quotas<'a> {
     /// The limits of each directory that has a quota, even if it is deleted.
     pub(crate) fn limits(self) -> &'a OrdMap<FileId, Quota> {
         self.limits
-    }
-
-    pub(crate) fn iter(self) -> impl Iterator<Item = (&'a FileId, &'a Quota)> {
-        self.limits.iter()
     }
 
     pub(crate) fn is_empty(self) -> bool {
