@@ -8,14 +8,14 @@ use crate::directory::credential::{self, CredentialCopy, OwnCredential};
 use crate::directory::{self, Meta};
 use crate::io::dir_threads::DirThreads;
 use crate::now;
-use chunkserver_core::server::identity::{Here, Owner, ServerName, Whereabouts, choose_owner};
+use chunkserver_core::server::identity::{Here, Owner, ServerName, Whereabouts, choose_owner, sum_up};
 use chunkserver_core::server::{DirOwner, LogThrottle, server_uuid, wait_for_directories};
 use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::{ClusterId, Code, Principal};
 use common_net::Unanswered;
 use futures::future::join_all;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -80,21 +80,11 @@ impl Records {
         Some(Owner { cluster: self.cluster()?, server })
     }
 
-    async fn whereabouts(&self, cluster: ClusterId, configured: &[String]) -> Whereabouts {
-        let addrs = [configured, &self.masters].concat();
-        let found = self.ask_masters(cluster, addrs.clone()).await;
-        if found != Whereabouts::Unanswered {
-            return found;
-        }
-        // A search for the leader hides refusals for as long as one address is silent, and that master may be gone for good.
-        let each = join_all(addrs.into_iter().map(|addr| self.ask_masters(cluster, vec![addr]))).await;
-        let answers = each.into_iter().filter(|found| *found != Whereabouts::Unanswered);
-        answers.min_by_key(|found| *found == Whereabouts::Foreign).unwrap_or(Whereabouts::Unanswered)
-    }
-
-    async fn ask_masters(&self, cluster: ClusterId, addrs: Vec<String>) -> Whereabouts {
+    /// Asks one master, or the leader that it names. A search among several would hide their refusals for as long as
+    /// one is silent, and that one may be gone for good.
+    async fn whereabouts(&self, cluster: ClusterId, addr: &str) -> Whereabouts {
         let credentials = OwnCredential::new(self.intact_credential().cloned()).to_masters;
-        let masters = credential::masters(cluster, credentials, addrs);
+        let masters = credential::masters(cluster, credentials, vec![addr.into()]);
         let store = self.dir_owner().filter(|owner| owner.has_store_id);
         let request = StoreRequest::FindStore { uuid: store.map_or(0, |owner| owner.uuid) };
         let refusal = match ask(&masters, &request, LOCATE_TIMEOUT).await {
@@ -201,12 +191,14 @@ async fn confirmed_owner(all: &[Records], config: &Config) -> Option<Owner> {
     let first_port = u32::from(config.port);
     let ports = if first_port == 0 { 0..0 } else { first_port..first_port + config.data.len() as u32 };
     let here = Here { ip: config.bind, ports };
+    let addrs = BTreeSet::from_iter(config.masters.iter().chain(all.iter().flat_map(|dir| &dir.masters)));
     let mut reminder = LogThrottle::default();
     loop {
         let asked = named
             .iter()
-            .map(async |(owner, dir)| (*owner, dir.whereabouts(owner.cluster, &config.masters).await));
-        let answers = join_all(asked).await;
+            .map(|(owner, dir)| join_all(addrs.iter().map(|addr| dir.whereabouts(owner.cluster, addr))));
+        let answers =
+            Vec::from_iter(named.iter().map(|(owner, _)| *owner).zip(sum_up(&join_all(asked).await)));
         if let Some(owner) = choose_owner(&answers, &here) {
             tracing::warn!(
                 ?owner,

@@ -37,6 +37,12 @@ pub enum Whereabouts {
     },
 }
 
+impl Whereabouts {
+    fn is_accepted(self) -> bool {
+        !matches!(self, Whereabouts::Unanswered | Whereabouts::Foreign)
+    }
+}
+
 /// The addresses that the stores of this process will have.
 #[derive(Clone, Debug)]
 pub struct Here {
@@ -49,6 +55,22 @@ impl Here {
     fn has(&self, addr: SocketAddr) -> bool {
         addr.ip() == self.ip && (self.ports.is_empty() || self.ports.contains(&addr.port().into()))
     }
+}
+
+/// Sums up what each address has said about each directory, with the addresses in the same order for all.
+///
+/// A refusal counts only from an address that accepts another directory. Any other may belong to another cluster by
+/// now, while the right masters are busy.
+pub fn sum_up(answers: &[Vec<Whereabouts>]) -> Vec<Whereabouts> {
+    let accepts_any = |addr: usize| answers.iter().any(|of_dir| of_dir[addr].is_accepted());
+    let sum = |of_dir: &Vec<Whereabouts>| {
+        let is_refused =
+            (0..of_dir.len()).any(|addr| of_dir[addr] == Whereabouts::Foreign && accepts_any(addr));
+        let accepted = of_dir.iter().copied().filter(|found| found.is_accepted());
+        let otherwise = if is_refused { Whereabouts::Foreign } else { Whereabouts::Unanswered };
+        accepted.min_by_key(|found| *found == Whereabouts::Unknown).unwrap_or(otherwise)
+    };
+    answers.iter().map(sum).collect()
 }
 
 /// The owner that this server is, out of those that its directories name. `None` while the masters accept none, and
@@ -68,7 +90,7 @@ pub fn choose_owner(dirs: &[(Owner, Whereabouts)], here: &Here) -> Option<Owner>
         });
         (!is_elsewhere, was_here, own().count(), Reverse(at))
     };
-    let accepted = (0..dirs.len()).filter(|at| dirs[*at].1 != Whereabouts::Foreign);
+    let accepted = (0..dirs.len()).filter(|at| dirs[*at].1.is_accepted());
     accepted.max_by_key(|at| rank(*at)).map(|at| dirs[at].0)
 }
 
@@ -115,6 +137,16 @@ mod tests {
         let stray = (1, located(1, None));
         assert_eq!(chosen(&[stray, (2, Whereabouts::Unanswered)]), None);
         assert_eq!(chosen(&[stray, stray, (2, Whereabouts::Unknown), (2, Whereabouts::Unanswered)]), None);
+    }
+
+    #[test]
+    fn only_masters_that_accept_one_disk_can_refuse_another() {
+        use Whereabouts::{Foreign, Unanswered};
+        let found = located(1, None);
+        // The first master is gone for good.
+        assert_eq!(sum_up(&[vec![Unanswered, found], vec![Unanswered, Foreign]]), [found, Foreign]);
+        // The first address is of another cluster, and the right master is busy.
+        assert_eq!(sum_up(&[vec![Foreign, found], vec![Foreign, Unanswered]]), [found, Unanswered]);
     }
 
     #[test]
