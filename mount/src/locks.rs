@@ -17,7 +17,7 @@ use crate::journal::{InheritedRecords, Journal};
 use crate::kernel::{CallingProcess, Errno, Outcome, interruptible, is_killed};
 use client::{Client, Error, OpenFile, boot_time};
 use common::{ClientId, Code, FileId, LockRange, LockRanges, Lockable};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use lockers::Descent;
 use std::sync::Arc;
 use std::time::Duration;
@@ -279,12 +279,21 @@ impl Locks {
         written
     }
 
-    /// Makes all that was changed under the locks of a file visible to their next holder.
-    async fn write_out(&self, target: Lockable) -> Outcome<()> {
-        self.handles.unfinished().wait_for([Subject::Inode(target.file), Subject::Locks]).await;
+    /// Has the kernel send what programs have changed through mappings of locked files.
+    pub async fn write_back_mappings(&self) {
+        join_all(self.table.targets().into_iter().map(|target| self.write_back_mapping(target))).await;
+    }
+
+    async fn write_back_mapping(&self, target: Lockable) {
         if self.table.take_exclusive_use(target) && self.handles.can_be_mapped(target.file) {
             (self.write_back)(target.file).await;
         }
+    }
+
+    /// Makes all that was changed under the locks of a file visible to their next holder.
+    async fn write_out(&self, target: Lockable) -> Outcome<()> {
+        self.handles.unfinished().wait_for([Subject::Inode(target.file), Subject::Locks]).await;
+        self.write_back_mapping(target).await;
         let Some(file) = self.handles.get(target.file) else { return Ok(()) };
         let reported = file.report().await;
         if matches!(reported, Err(Error::Unknown { .. })) {

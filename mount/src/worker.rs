@@ -237,14 +237,15 @@ impl Worker {
         };
 
         drop(tasks);
+        let ended = if is_unmounted { Ok(()) } else { hand_over::end_requests(&mount, &admission).await };
         let flushed = mount.shut_down().await;
         // No write may follow the return of a lock. Locks that are not returned expire, and their writes are fenced.
-        if is_unmounted
-            || mount.locks().table().has_lease() && hand_over::end_requests(&mount, &admission).await
-        {
+        if ended.is_ok() {
             mount.locks().end_lease().await;
         }
-        flushed
+        flushed.and(
+            ended.map_err(|why| io::Error::other(format!("the last writes of programs may be lost: {why}"))),
+        )
     }
 
     /// Ends the process, and leaves the mount to the next worker. Nothing may be dropped: records would leave

@@ -391,8 +391,9 @@ impl LockTable {
         self.state().lease = Some(Lease::begin(&self.journal, holder, requested_at));
     }
 
-    pub fn has_lease(&self) -> bool {
-        self.state().lease.is_some()
+    /// All that has locks or a claim.
+    pub(super) fn targets(&self) -> Vec<Lockable> {
+        self.state().files.keys().copied().collect()
     }
 
     pub(super) fn end_lease(&self) -> Option<ClientId> {

@@ -2,16 +2,17 @@
 
 use super::workers::{restart, small_cluster, state};
 use crate::support::cairn;
-use crate::support::mounted_cluster::{MountedCluster, is_mounted, unmount, worker_of};
+use crate::support::mounted_cluster::{MountedCluster, SecondMount, is_mounted, unmount, worker_of};
 use crate::support::needs::{Need, require};
 use crate::support::wait::until;
 use ops::cluster::signal;
+use rustix::fs::{Mode, mkdirat};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, kill_process, pidfd_getfd, pidfd_open};
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::unix::fs::symlink;
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 
 fn run(program: &str, args: &[&std::ffi::OsStr]) {
@@ -141,33 +142,45 @@ fn signals_end_mounts_and_options_count() {
     m.cluster.start("m1").unwrap();
 }
 
+/// Repeats a call until it fails, and meanwhile ends the mount by two signals. Returns how often it has succeeded.
+fn repeat_during_stop(
+    mount: &mut SecondMount,
+    mut call: impl FnMut(usize) -> std::io::Result<()> + Send,
+) -> usize {
+    let accepted = AtomicUsize::new(0);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while call(accepted.load(Relaxed)).is_ok() {
+                accepted.fetch_add(1, Relaxed);
+            }
+        });
+        let keeper = Pid::from_child(&mount.process);
+        until("the calls do not succeed", || accepted.load(Relaxed) > 100);
+        kill_process(keeper, Signal::TERM).unwrap();
+        until("the cluster is still mounted", || !is_mounted(&mount.point));
+        kill_process(keeper, Signal::INT).unwrap();
+    });
+    assert!(mount.process.wait().unwrap().success());
+    accepted.into_inner()
+}
+
 #[test]
-fn a_mount_that_is_stopped_sends_each_accepted_write_before_it_returns_its_locks() {
+fn a_mount_that_is_stopped_sends_each_change_that_it_has_accepted() {
     if !require(&[Need::Fuse]) {
         return;
     }
     let m = small_cluster(&[]);
-    let mut stopped = m.again("stopped", &[]);
-    let mut file = File::create(stopped.point.join("log")).unwrap();
-    file.lock().unwrap();
+    let mut plain = m.again("plain", &[]);
+    let mut log = File::create(plain.point.join("log")).unwrap();
+    let accepted = repeat_during_stop(&mut plain, |_| log.write_all(b"x"));
+    assert_eq!(m.runtime.block_on(m.client.read("/log")).unwrap().len(), accepted);
 
-    let accepted = AtomicU64::new(0);
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while file.write_all(b"x").is_ok() {
-                accepted.fetch_add(1, Relaxed);
-            }
-        });
-        let keeper = Pid::from_child(&stopped.process);
-        until("the program does not write", || accepted.load(Relaxed) > 100);
-        kill_process(keeper, Signal::TERM).unwrap();
-        until("the cluster is still mounted", || !is_mounted(&stopped.point));
-        kill_process(keeper, Signal::INT).unwrap();
-    });
-
-    assert!(stopped.process.wait().unwrap().success());
-    File::open(m.at("log")).unwrap().lock().unwrap();
-    assert_eq!(m.runtime.block_on(m.client.read("/log")).unwrap().len() as u64, accepted.into_inner());
+    let mut delaying = m.again("delaying", &["--write-behind"]);
+    fs::create_dir(delaying.point.join("d")).unwrap();
+    let directory = File::open(delaying.point.join("d")).unwrap();
+    let make = |n: usize| Ok(mkdirat(&directory, n.to_string(), Mode::RWXU)?);
+    let accepted = repeat_during_stop(&mut delaying, make);
+    assert_eq!(m.runtime.block_on(m.client.list(b"/d")).unwrap().len(), accepted);
 }
 
 #[test]
