@@ -115,13 +115,8 @@ impl ChunkPlanner<'_> {
         };
         let need = |id: &StoreId| {
             let store = &self.stores[*id];
-            let may_stay = [
-                Some(*id) != self.store_to_leave(),
-                store.is_up,
-                !store.is_suspected,
-                !store.is_drained,
-                self.is_in_label(*id),
-            ];
+            let may_stay = [Some(*id) != self.store_to_leave(), store.is_up];
+            let is_well_placed = [!store.is_suspected, !store.is_drained, self.is_in_label(*id)];
             let crowding = self.spread(others(*id)).crowding;
             let unpromised = others(*id).filter(|id| !self.stores[*id].is_promised).count();
             let lacking =
@@ -129,6 +124,7 @@ impl ChunkPlanner<'_> {
             (
                 may_stay,
                 lacking,
+                is_well_placed,
                 crowding,
                 !store.is_promised,
                 *id == self.chunk.primary,

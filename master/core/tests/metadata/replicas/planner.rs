@@ -294,3 +294,17 @@ fn a_surplus_replica_stays_in_a_crowded_rack_if_promised_stops_need_it() {
     let (stores, _) = follow_plan(&mut d, handle);
     assert_eq!((stores.len(), &stores[..2]), (3, &[1, 2][..]));
 }
+
+#[test]
+fn a_surplus_replica_stays_on_a_drained_server_if_promised_stops_need_it() {
+    let mut d = with_racks(&["a", "b", "c", "d"], 4, "");
+    let handle = add_chunk(&mut d);
+    for promised in [3, 4].map(StoreId) {
+        let server = d.state.storage().store(promised).unwrap().server;
+        d.mutate(Mutation::Maintain { server, ms: 600_000 });
+    }
+    adopt(&mut d, handle, 3);
+    d.mutate(Mutation::Drain { server: ServerId(1), on: true });
+    let (stores, _) = follow_plan(&mut d, handle);
+    assert_eq!((stores.len(), &stores[..2]), (3, &[1, 2][..]));
+}
