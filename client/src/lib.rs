@@ -1,17 +1,14 @@
 //! The client library of the Cairn distributed file system. It runs on tokio, and needs no mount.
 //!
+//! This program runs in the directory in which `cairn up` has started a cluster:
+//!
 //! ```no_run
-//! # async fn example() -> client::Result<()> {
-//! let client = client::Client::open_cluster("./cairn-data").await?;
-//! client.write("/notes/today", "tea").await?;
-//! assert_eq!(client.read("/notes/today").await?, b"tea");
-//! client.close().await;
-//! # Ok(()) }
+#![doc = include_str!("../examples/notes.rs")]
 //! ```
 //!
 //! Start at [`Client`], which lists its methods by task. [`File`] implements tokio's I/O traits, and
 //! [`objects`] offers conditional puts by key. [`Admin`] has the calls of administrators.
-//! `client/examples/tour.rs` is a complete program.
+//! `client/examples/tour.rs` shows more.
 //!
 //! The library retries requests until [`Config::deadline`], and a retried change takes effect only once.
 //! [`Error::Refused`] means that the request changed nothing, and [`Error::code`] says why. After

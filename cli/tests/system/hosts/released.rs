@@ -8,12 +8,13 @@ use std::process::Command;
 
 const HERE: &str = env!("CARGO_MANIFEST_DIR");
 
-/// An example program of this package. `cargo test` has built it, unless only this test was requested.
+/// An example program of this package or the library. `cargo test` has built it, unless only this test was requested.
 fn example(name: &str) -> PathBuf {
     let built = cairn().with_file_name("examples").join(name);
     if !built.exists() {
         let mut cargo = Command::new(env!("CARGO"));
-        let done = cargo.current_dir(HERE).args(["build", "--quiet", "--example", name]).status().unwrap();
+        cargo.current_dir(HERE).args(["build", "--quiet", "-p", "cairn", "-p", "client", "--example", name]);
+        let done = cargo.status().unwrap();
         assert!(done.success(), "{name} does not compile against this library");
     }
     built
@@ -61,4 +62,16 @@ fn programs_for_the_libraries_of_released_versions_work() {
         let out = Command::new(program).arg(cluster).env("XDG_CONFIG_HOME", &config).output().unwrap();
         assert!(out.status.success(), "{version}: {}", String::from_utf8_lossy(&out.stderr));
     }
+}
+
+#[test]
+fn the_examples_of_the_library_run() {
+    let c = TestCluster::start(1, 3);
+    let home = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(c.cluster.dir(), home.path().join("cairn-data")).unwrap();
+    for name in ["notes", "tour"] {
+        let out = Command::new(example(name)).arg("cairn-data").current_dir(&home).output().unwrap();
+        assert!(out.status.success(), "{name}: {}", String::from_utf8_lossy(&out.stderr));
+    }
+    assert_eq!(c.runtime.block_on(c.client.read("/notes/today")).unwrap(), b"tea");
 }
