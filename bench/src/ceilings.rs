@@ -17,7 +17,7 @@ use delay::{DelayLine, Direction};
 use figures::{DelayedStream, Figures, Measurement, Setup};
 use futures::future::LocalBoxFuture;
 use loads::{Access, Load};
-use mounted::Mount;
+use mounted::start_mount;
 use std::fs::File;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -82,7 +82,7 @@ impl Ceilings {
         }
         match open_device("/dev/fuse") {
             Ok(_) => {
-                let mount = Mount::start(&self.program, testbed.dir()).await?;
+                let mount = start_mount(&self.program, testbed.dir())?;
                 let access = Access::Mount(mount.point().into());
                 figures.measurements.extend(testbed.measure(&access, mount.worker()?, self.duration).await?);
             }

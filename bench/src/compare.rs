@@ -1,7 +1,7 @@
 //! Compares the results of two runs, as `cairn bench --json` prints them.
 
 use anyhow::{Context, ensure};
-use ops::units::format_micros;
+use common_pages::units::format_micros;
 use serde::{Deserialize, Serialize};
 use std::io::Read;
 use std::path::Path;

@@ -8,11 +8,11 @@ use crate::report::{
 };
 use crate::workloads::{DURABLE_WRITE, FIRST_READ, HOT_READ, LARGE_WRITE};
 use crate::yardstick::Yardstick;
-use master::html::chart::{Chart, Line};
-use master::html::text::{number, time};
-use master::html::{self, definition_list};
+use common_pages::chart::{Chart, Line};
+use common_pages::definition_list;
+use common_pages::text::{number, time};
+use common_pages::units::format_micros;
 use maud::{Markup, html};
-use ops::units::format_micros;
 
 /// The highest percentile in the charts, as a number of nines: 99.99.
 const PERCENTILE_NINES: u32 = 4;
@@ -53,7 +53,7 @@ impl Page<'_> {
                 section { h2 { "Limits of this machine" } (definition_list(&named_limits(limits))) }
             }
         };
-        html::report("Cairn benchmark", &content)
+        common_pages::report("Cairn benchmark", &content)
     }
 
     /// The rows for the headline figures: those in `HEADLINE_ROWS`, or the first rows if the run has none of

@@ -3,8 +3,8 @@
 use crate::limits::MachineLimits;
 use crate::load::Row;
 use crate::yardstick::Yardstick;
-use master::html::text::number;
-use ops::units::format_micros;
+use common_pages::text::number;
+use common_pages::units::format_micros;
 use serde_json::json;
 
 /// With less data than this, in bytes, the CPU time per GiB is not meaningful.

@@ -11,10 +11,10 @@ pub(crate) mod version_limits;
 use crate::config::{CREDENTIAL_FILE, Config, FOUNDING_FILE};
 use crate::raft::peers::{Peers, needs_credential};
 use anyhow::{Context, bail};
+use common_net::StagedFile;
 use credential::CLOSED_FILE;
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -106,12 +106,9 @@ pub(crate) fn claim(config: &Config) -> anyhow::Result<()> {
 
 /// Writes a file completely or not at all: an incomplete identity would look like that of another master.
 fn write_atomically(dir: &Path, name: &str, text: &str) -> anyhow::Result<()> {
-    let temporary = dir.join(format!("{name}.tmp"));
-    let mut file = File::create(&temporary).with_context(|| format!("write {}", temporary.display()))?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(&temporary, dir.join(name))?;
-    Ok(File::open(dir)?.sync_all()?)
+    let path = dir.join(name);
+    let new = StagedFile::begin_as_only_writer(&path, StagedFile::PUBLIC);
+    new.and_then(|new| new.replace(text.as_bytes())).with_context(|| format!("write {}", path.display()))
 }
 
 /// The contents of a file, if it exists. `read` is `std::fs::read` or the like.

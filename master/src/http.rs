@@ -1,23 +1,21 @@
 //! The HTTP server of a master. Its thread reads counters and a copy-on-write clone of the state, so it and
 //! the main thread, which renews leases, never wait for each other.
 
-pub(crate) mod dashboard;
-pub mod html;
-
 use crate::server::Master;
 use common::StoreId;
 use common::limits::{DISK_HUNG_MS, ELECTION_MS_MAX};
 use common::metrics::*;
+use common::wire::Caller;
 use common::wire::client_master::ReplicaCount;
 use common::wire::client_master::snapshots::MirrorRole;
 use common::wire::erasure::WaitingChunks;
 use common::wire::health::{HealthReport, Severity};
+use common_net::Introduction;
 use common_net::http::{self, Routes};
-use dashboard::Dashboard;
 use master_core::overload::Resource;
 use master_core::{Metadata, QuotaUse, StoreState, WATCHED_QUOTAS_MAX, erasure_report};
+use master_dashboard::{Dashboard, Host, one_at_a_time};
 use openraft::async_runtime::watch::WatchReceiver;
-use parking_lot::FairMutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
@@ -37,17 +35,35 @@ pub fn routes(master: Arc<OnceLock<Arc<Master>>>, dashboard: Dashboard) -> Route
                 one_at_a_time(|| export_metrics(master, page));
             }
         });
-        let answer = answer.or_else(|| dashboard.answer(request, master));
+        let answer = answer.or_else(|| dashboard.answer(request, master.map(|master| master as &dyn Host)));
         answer.unwrap_or_else(http::not_found)
     })
 }
 
-/// Runs the work for a page, which must wait for no other server. With a limit on the processor time of the
-/// process, a thread for each browser would leave the main thread too little even for its heartbeats.
-fn one_at_a_time<T>(work: impl FnOnce() -> T) -> T {
-    static TURN: FairMutex<()> = FairMutex::new(());
-    let _turn = TURN.lock();
-    work()
+impl Host for Master {
+    fn id(&self) -> u64 {
+        self.id
+    }
+
+    fn listen(&self) -> &str {
+        &self.listen
+    }
+
+    fn master_addrs(&self) -> Vec<String> {
+        Master::master_addrs(self)
+    }
+
+    fn wall_ns(&self) -> i64 {
+        self.leader.wall_ns()
+    }
+
+    fn as_client(&self) -> Introduction {
+        self.introduction(Caller::Client)
+    }
+
+    fn accepts_callers_without_certificate(&self) -> bool {
+        self.credentials.accept_plain()
+    }
 }
 
 /// Whether the master has a leader, applies its log, and its disk completes writes.

@@ -17,7 +17,6 @@ use config::Config;
 pub use directory::recover::{AcceptedLoss, CertificateSource, RecoveryProgress, recover};
 pub use directory::seed::seed;
 pub use directory::{ADMIN_FILE, backup, credential, init, prepare};
-pub use http::html;
 use leader::delegation_waits::DelegationRecaller;
 use master_core::RULES;
 pub use master_core::recovery::{LOST_FOUND, RecoveryReport, RescuedUpload};
@@ -71,7 +70,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let monitored = Arc::new(OnceLock::new());
     if let Some(addr) = &config.http {
         let addr = common_net::http::parse_address(addr).map_err(anyhow::Error::msg)?;
-        let dashboard = http::dashboard::Dashboard::new(addr, config.http_token_file.clone());
+        let dashboard = master_dashboard::Dashboard::new(addr, config.http_token_file.clone());
         common_net::http::start(addr, http::routes(monitored.clone(), dashboard))?;
     }
 

@@ -5,7 +5,7 @@ use std::fmt;
 /// The machine lacks something that a drill needs, such as a tool or a right. As an error or as the context
 /// of one, this gives the drill the verdict "could not run".
 #[derive(Debug)]
-pub(crate) struct CannotRun(pub String);
+pub struct CannotRun(pub String);
 
 impl fmt::Display for CannotRun {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

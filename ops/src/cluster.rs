@@ -5,6 +5,7 @@ mod join;
 mod layout;
 mod moved;
 mod ports;
+pub mod steps;
 mod unfinished;
 
 pub use client::ClientFile;
@@ -17,7 +18,6 @@ use crate::files;
 use crate::net::Net;
 use crate::process::ProcessStatus;
 use crate::shell::shell_quote;
-use crate::timeline::{self, MarkKind};
 use anyhow::{Context, anyhow, bail, ensure};
 use client::{Client, Config};
 use common::wire::access;
@@ -32,6 +32,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use steps::Step;
 
 pub const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
 /// Interval at which a start checks whether the masters have registered a chunkserver.
@@ -222,7 +223,7 @@ impl Cluster {
             .stderr(log)
             .spawn()
             .with_context(|| format!("start {name}"))?;
-        timeline::mark_recovery(MarkKind::Step, format!("{name} is started"));
+        steps::report(Step::Started(name));
         self.processes.retain(|p| p.name != name);
         self.processes.push(ServerProcess { name: name.into(), role, child });
         Ok(())
@@ -426,7 +427,7 @@ impl Cluster {
                 // Skip servers whose store id is unknown because the user has moved their data.
                 let mut own = chunkservers.iter().filter_map(|name| self.store(name).ok()?);
                 if up.len() >= chunkservers.len() && own.all(|store| up.contains(&store)) {
-                    timeline::mark_cluster_started();
+                    steps::report(Step::Healthy);
                     return Ok(Client::connect(config).await?);
                 }
             }
@@ -467,7 +468,7 @@ impl Cluster {
         let at = self.processes.iter().position(|p| p.name == name);
         let mut process = self.processes.remove(at.with_context(|| format!("{name} does not run"))?);
         let worker = child_of(process.child.id());
-        timeline::mark_failure(format!("{name} is killed"));
+        steps::report(Step::Killed(name));
         process.child.kill()?;
         process.child.wait()?;
         // The kernel kills the worker with its parent, but a hung disk can delay the worker's exit.
@@ -517,7 +518,7 @@ impl Cluster {
 
     /// Stops a server, and kills it if it does not stop in time.
     pub fn stop_server(&mut self, name: &str) -> anyhow::Result<()> {
-        timeline::mark_failure(format!("{name} is stopped"));
+        steps::report(Step::Stopped(name));
         self.stop_matching(|p| p.name == name)
     }
 

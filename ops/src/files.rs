@@ -1,28 +1,20 @@
 //! Writes files atomically, and never into a file of another program.
 
 use anyhow::Context;
-use std::fs::{File, Permissions};
-use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
+use common_net::StagedFile;
 use std::path::{Path, PathBuf};
-use tempfile::NamedTempFile;
-
-/// Mode of new files before the umask is applied.
-const DEFAULT_MODE: u32 = 0o666;
-const PRIVATE_MODE: u32 = 0o600;
 
 /// Replaces or creates a file, keeping its mode. Follows symbolic links.
 pub fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
     let write = || {
         let place = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let new = write_temporary(DEFAULT_MODE, &place, text)?;
+        let new = StagedFile::begin(&place, StagedFile::PUBLIC)?;
         if let Ok(old) = place.metadata() {
-            new.as_file().set_permissions(old.permissions())?;
+            new.file().set_permissions(old.permissions())?;
         }
-        new.as_file().sync_all()?;
-        std::io::Result::Ok(new.persist(place)?)
+        new.replace(text.as_bytes())
     };
-    write().map(drop).with_context(|| format!("write {}", path.display()))
+    write().with_context(|| format!("write {}", path.display()))
 }
 
 /// Creates a file.
@@ -30,31 +22,20 @@ pub fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
 /// # Errors
 /// A file with this name exists. It is not changed.
 pub fn create_new(path: &Path, text: &str) -> anyhow::Result<()> {
-    let make = || std::io::Result::Ok(write_temporary(DEFAULT_MODE, path, text)?.persist_noclobber(path)?);
-    make().map(drop).with_context(|| format!("make {}", path.display()))
+    let made = StagedFile::begin(path, StagedFile::PUBLIC).and_then(|new| new.create_new(text.as_bytes()));
+    made.with_context(|| format!("make {}", path.display()))
 }
 
 /// Replaces or creates a file with a secret. At no time can other users read it.
 pub fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
-    let write = || {
-        let new = write_temporary(PRIVATE_MODE, path, text)?;
-        new.as_file().sync_all()?;
-        new.persist(path)?;
-        sync_directory_of(path)
-    };
-    write().with_context(|| format!("write {}", path.display()))
-}
-
-/// Makes a new name durable: a secret that is lost in a power failure cannot be made again.
-fn sync_directory_of(path: &Path) -> std::io::Result<()> {
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(dir)?.sync_all()
+    let written = StagedFile::begin(path, StagedFile::PRIVATE).and_then(|new| new.replace(text.as_bytes()));
+    written.with_context(|| format!("write {}", path.display()))
 }
 
 /// A new file with a secret: `begin` checks the path, and `finish` publishes the content atomically.
 pub struct NewPrivateFile {
     path: PathBuf,
-    file: NamedTempFile,
+    file: StagedFile,
 }
 
 impl NewPrivateFile {
@@ -65,30 +46,15 @@ impl NewPrivateFile {
     pub fn begin(path: &Path) -> anyhow::Result<NewPrivateFile> {
         let make = || match path.symlink_metadata() {
             Ok(_) => Err(std::io::ErrorKind::AlreadyExists.into()),
-            Err(_) => write_temporary(PRIVATE_MODE, path, ""),
+            Err(_) => StagedFile::begin(path, StagedFile::PRIVATE),
         };
         let file = make().with_context(|| format!("make {}", path.display()))?;
         Ok(NewPrivateFile { path: path.into(), file })
     }
 
-    pub fn finish(mut self, text: &str) -> anyhow::Result<()> {
-        let mut write = || {
-            self.file.write_all(text.as_bytes())?;
-            self.file.as_file().sync_all()
-        };
-        write().with_context(|| format!("write {}", self.path.display()))?;
-        self.file.persist_noclobber(&self.path).with_context(|| format!("make {}", self.path.display()))?;
-        sync_directory_of(&self.path).with_context(|| format!("write {}", self.path.display()))
+    pub fn finish(self, text: &str) -> anyhow::Result<()> {
+        self.file.create_new(text.as_bytes()).with_context(|| format!("make {}", self.path.display()))
     }
-}
-
-/// Writes a temporary file in the same directory.
-fn write_temporary(mode: u32, path: &Path, text: &str) -> std::io::Result<NamedTempFile> {
-    let mut new = tempfile::Builder::new();
-    let new = new.prefix(".cairn-").permissions(Permissions::from_mode(mode));
-    let mut new = new.tempfile_in(path.parent().unwrap_or(Path::new("")))?;
-    new.write_all(text.as_bytes())?;
-    Ok(new)
 }
 
 /// Checks that a result could be written to a file, before the work for it begins. This changes nothing.
@@ -105,6 +71,8 @@ pub fn check_writable(path: &Path) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt;
 
     #[test]
     fn replace_keeps_mode_and_link_and_make_replaces_nothing() {

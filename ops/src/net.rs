@@ -146,20 +146,20 @@ impl Net {
     }
 
     /// Gives this process the address after that of the last host, too.
-    pub(crate) fn add_second_own_addr(&self) -> anyhow::Result<IpAddr> {
+    pub fn add_second_own_addr(&self) -> anyhow::Result<IpAddr> {
         let addr = address(self.hosts.len() + 1);
         run_tool("ip", &["addr", "add", &format!("{addr}/24"), "dev", BRIDGE])?;
         Ok(addr)
     }
 
     /// Gives each host a name in DNS. The caller must serve the returned records.
-    pub(crate) fn assign_names(&mut self) -> BTreeMap<String, IpAddr> {
+    pub fn assign_names(&mut self) -> BTreeMap<String, IpAddr> {
         self.has_names = true;
         self.hosts.iter().map(|host| (self.name_or_addr(host), self.addr(host))).collect()
     }
 
     /// How configurations refer to a host.
-    pub(crate) fn name_or_addr(&self, host: &str) -> String {
+    pub fn name_or_addr(&self, host: &str) -> String {
         if self.has_names { format!("{host}.test") } else { self.addr(host).to_string() }
     }
 
@@ -198,14 +198,14 @@ impl Net {
     }
 
     /// Drops the packets to a host that match an expression of nftables.
-    pub(crate) fn drop_incoming(&self, host: &str, expression: &str) -> anyhow::Result<()> {
+    pub fn drop_incoming(&self, host: &str, expression: &str) -> anyhow::Result<()> {
         let chain = "add chain inet spoilt input { type filter hook input priority 0; }";
         let rule = format!("add rule inet spoilt input {expression} counter drop");
         apply_nft_rules(host, &format!("add table inet spoilt; {chain}; {rule}"))
     }
 
     /// How many packets `drop_incoming` has dropped.
-    pub(crate) fn dropped_packets(&self, host: &str) -> anyhow::Result<u64> {
+    pub fn dropped_packets(&self, host: &str) -> anyhow::Result<u64> {
         let rules = run_nft(host, "list table inet spoilt")?;
         let count = rules.split_whitespace().skip_while(|word| *word != "packets").nth(1);
         count.and_then(|count| count.parse().ok()).with_context(|| format!("nft shows no counter: {rules}"))

@@ -2,60 +2,24 @@
 
 use super::loads::{DATA_FILE, Load, MIB, SMALL_BYTES, goes_on, new_file_name, random_offset};
 use crate::workloads::random_bytes;
-use anyhow::{Context, ensure};
-use ops::cluster::{KilledOnDrop, child_of};
+use anyhow::Context;
+use ops::mount::LocalMount;
 use rustix::fs::{Advice, fadvise};
 use std::fs::File;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 const MOUNTED_WITHIN: Duration = Duration::from_secs(60);
 
-pub(super) struct Mount {
-    keeper: KilledOnDrop,
-    point: PathBuf,
-}
-
-impl Mount {
-    /// Mounts a cluster beside its directory.
-    pub async fn start(program: &Path, cluster: &Path) -> anyhow::Result<Mount> {
-        let point = cluster.with_file_name("mount");
-        let log = cluster.with_file_name("mount.log");
-        std::fs::create_dir(&point).with_context(|| format!("make {}", point.display()))?;
-        let mut command = Command::new(program);
-        command.arg("--cluster").arg(cluster).args(["mount", "--no-local-reads"]).arg(&point);
-        command.arg("--die-with-parent").arg(std::process::id().to_string());
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log)?);
-        let mut keeper =
-            KilledOnDrop(command.spawn().with_context(|| format!("start {}", program.display()))?);
-        let began = Instant::now();
-        while !point.join(DATA_FILE).exists() {
-            let is_starting = keeper.0.try_wait()?.is_none() && began.elapsed() < MOUNTED_WITHIN;
-            ensure!(is_starting, "the mount has not started: {}", std::fs::read_to_string(&log)?.trim());
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        Ok(Mount { keeper, point })
-    }
-
-    pub fn point(&self) -> &Path {
-        &self.point
-    }
-
-    /// The process that serves the kernel's requests.
-    pub fn worker(&self) -> anyhow::Result<u32> {
-        child_of(self.keeper.0.id()).context("the worker of the mount has ended")
-    }
-}
-
-impl Drop for Mount {
-    fn drop(&mut self) {
-        let point = self.point.to_string_lossy().into_owned();
-        if let Err(error) = ops::net::run_tool("umount", &["--lazy", point.as_str()]) {
-            eprintln!("cairn: {error:#}");
-        }
-    }
+/// Mounts a cluster beside its directory.
+pub(super) fn start_mount(program: &Path, cluster: &Path) -> anyhow::Result<LocalMount> {
+    let log = cluster.with_file_name("mount.log");
+    let mut command = LocalMount::command(program, cluster);
+    command.arg("--no-local-reads").stderr(File::create(&log)?);
+    let said = || std::fs::read_to_string(&log).unwrap_or_default();
+    LocalMount::start(&mut command, &cluster.with_file_name("mount"), MOUNTED_WITHIN)
+        .with_context(|| format!("the mount has not started: {}", said().trim()))
 }
 
 /// Runs one job of a load, and returns its bytes. No read is served by the page cache of the mount.

@@ -121,5 +121,5 @@ pub(super) fn page(figures: &Figures, program: &Path) -> String {
         }
         section { @for note in notes(figures) { p.note { (note) } } }
     };
-    master::html::report("Cairn benchmark of ceilings", &content)
+    common_pages::report("Cairn benchmark of ceilings", &content)
 }

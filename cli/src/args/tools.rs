@@ -3,7 +3,7 @@
 pub mod bench;
 
 use clap::Args;
-use ops::drill::FileSystem;
+use ops_drills::drill::FileSystem;
 use std::ffi::OsString;
 use std::path::PathBuf;
 

@@ -6,7 +6,7 @@ use crate::support::find_cluster::find;
 use crate::support::output::{eprint_line, local_time, now_ns, print_line};
 use crate::support::paths::parse_path;
 use anyhow::{Context, bail, ensure};
-use ops::drill::{DRILLS, DiskOptions, Drill, Outcome, WatchDrill};
+use ops_drills::drill::{DRILLS, DiskOptions, Drill, Outcome, WatchDrill};
 use std::time::Duration;
 
 /// Maximum duration of `cairn drill watch`, which records every write in memory and reads it back at the end.
@@ -49,7 +49,7 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
     );
     // Check the output paths before the drill, which takes minutes.
     args.report.iter().try_for_each(|path| ops::files::check_writable(path))?;
-    args.table.iter().try_for_each(|path| ops::drill::check_table(path))?;
+    args.table.iter().try_for_each(|path| ops_drills::drill::check_table(path))?;
     let network = if chosen.iter().any(|drill| drill.needs_network()) {
         ops::net::enter_namespace().context("create the drill's network")
     } else {
@@ -68,16 +68,16 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
         if outcomes.iter().all(|outcome| outcome.failure().is_none()) {
             let outcome = match &network {
                 Err(error) if drill.needs_network() => Outcome::could_not_run(drill, args.repeats, error),
-                _ => runtime.block_on(ops::drill::run(drill, args.repeats, &dir, disks, &binary))?,
+                _ => runtime.block_on(ops_drills::drill::run(drill, args.repeats, &dir, disks, &binary))?,
             };
             outcomes.push(print_outcome(outcome, json));
         }
     }
     if let Some(path) = &args.report {
-        std::fs::write(path, ops::drill::report(&outcomes))
+        std::fs::write(path, ops_drills::drill::report(&outcomes))
             .with_context(|| format!("write {}", path.display()))?;
     }
-    args.table.iter().try_for_each(|path| ops::drill::write_table(path, &outcomes))?;
+    args.table.iter().try_for_each(|path| ops_drills::drill::write_table(path, &outcomes))?;
     if let Some(why) = outcomes.iter().find_map(Outcome::failure) {
         bail!("{why}");
     }

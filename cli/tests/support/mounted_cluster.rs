@@ -57,8 +57,7 @@ pub fn unmount(point: &Path) {
 }
 
 pub fn is_mounted(point: &Path) -> bool {
-    let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
-    mounts.lines().any(|line| line.split(' ').nth(1) == point.to_str())
+    ops::mount::is_mounted(point).unwrap()
 }
 
 /// The process that answers the kernel for this keeper.
@@ -71,21 +70,11 @@ pub fn worker_of(keeper: &Child) -> u32 {
 
 /// Mounts at a new directory.
 fn mount(source: &impl Source, point: &Path, args: &[&str]) -> Child {
-    fs::create_dir(point).unwrap();
-    wait_for_mount(begin_mount(source, point, args), point)
+    mount_by(Command::new(cairn()).args(source.mount_args()).args(args), point)
 }
 
-fn begin_mount(source: &impl Source, point: &Path, args: &[&str]) -> Child {
-    let mut command = Command::new(cairn());
-    command.args(source.mount_args()).args(args).arg(point).stdout(Stdio::null()).spawn().unwrap()
-}
-
-fn wait_for_mount(mut process: Child, point: &Path) -> Child {
-    until("the cluster is not mounted", || {
-        assert_eq!(process.try_wait().unwrap(), None, "the mount has ended");
-        is_mounted(point)
-    });
-    process
+fn mount_by(command: &mut Command, point: &Path) -> Child {
+    ops::mount::start_keeper(command, point, crate::HANG).unwrap()
 }
 
 impl MountedCluster {
@@ -134,11 +123,9 @@ impl<S: Source> Mounted<S> {
     /// Starts a second mount through another program, which gets the command as its arguments.
     pub fn again_by(&self, by: &[&str], name: &str, args: &[&str]) -> SecondMount {
         let point = self.point.with_extension(name);
-        fs::create_dir(&point).unwrap();
         let mut command = Command::new(by[0]);
         command.args(&by[1..]).arg(cairn()).args(self.cluster.mount_args());
-        let process = command.args(args).arg(&point).stdout(Stdio::null()).spawn().unwrap();
-        SecondMount { process: wait_for_mount(process, &point), point }
+        SecondMount { process: mount_by(command.args(args), &point), point }
     }
 
     /// Starts a program that changes a file through a mapping, and then waits for `end_mapping`. `mapped.c`
@@ -157,16 +144,16 @@ impl<S: Source> Mounted<S> {
     /// directory, with the ending `log`.
     pub fn again_as(&self, file: &Path, name: &str, args: &[&str]) -> SecondMount {
         let point = self.point.with_extension(name);
-        fs::create_dir(&point).unwrap();
         let mut command = Command::new(cairn());
-        command.arg("--cluster").arg(file).arg("mount").args(args).arg(&point).stdout(Stdio::null());
+        command.arg("--cluster").arg(file).arg("mount").args(args);
         command.stderr(fs::File::create(point.with_extension("log")).unwrap());
-        SecondMount { process: wait_for_mount(command.spawn().unwrap(), &point), point }
+        SecondMount { process: mount_by(&mut command, &point), point }
     }
 
     /// Starts to mount the same cluster at an existing directory. The caller ends the mount.
     pub fn mount_at(&self, point: &Path, args: &[&str]) -> Child {
-        begin_mount(&self.cluster, point, args)
+        let mut command = Command::new(cairn());
+        command.args(self.cluster.mount_args()).args(args).arg(point).stdout(Stdio::null()).spawn().unwrap()
     }
 
     pub fn end(&mut self) {
@@ -221,11 +208,7 @@ fn end(process: &mut Child, point: &Path) {
     while is_mounted(point) && Instant::now() < end {
         std::thread::sleep(Duration::from_millis(5));
     }
-    let _ = process.kill();
-    let _ = process.wait();
-    if is_mounted(point) {
-        let _ = Command::new("umount").arg("-l").arg(point).status();
-    }
+    ops::mount::kill(process, point);
 }
 
 impl Drop for SecondMount {

@@ -10,6 +10,7 @@ pub mod files;
 pub mod paths;
 pub(crate) mod private_file;
 pub(crate) mod send_queue;
+pub(crate) mod staged_file;
 pub mod task;
 pub(crate) mod tune;
 

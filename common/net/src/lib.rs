@@ -38,6 +38,7 @@ pub use credentials::token::{Token, hash_of};
 pub use host::buffers::Buffer;
 pub use host::private_file::{change_private, write_for_owner_of_directory, write_private};
 pub use host::send_queue::KernelQueue;
+pub use host::staged_file::StagedFile;
 #[doc(hidden)]
 pub use host::task;
 pub use host::tune::{listen, socket, time_namespace, tune};

@@ -12,17 +12,20 @@ const EDGES: &[(&str, &[&str])] = &[
     ("common", &[]),
     ("common/net", &["common"]),
     ("master/core", &["common"]),
-    ("master", &["common", "common-net", "master-core"]),
+    ("common/pages", &["common"]),
+    ("master/dashboard", &["common", "common-net", "common-pages"]),
+    ("master", &["common", "common-net", "master-core", "master-dashboard"]),
     ("chunkserver/core", &["common"]),
     ("chunkserver", &["common", "common-net", "chunkserver-core"]),
     ("client/core", &["common"]),
     ("client", &["common", "common-net", "client-core"]),
     ("sim", &["common", "master-core", "chunkserver-core", "client-core"]),
-    // `bench` measures the memory of the masters' state, and its report has the looks of their dashboard.
-    ("bench", &["common", "client", "master", "master-core", "ops"]),
-    // `ops` checks the configurations of servers, and reports the exit of chunkservers as their parents
-    // would.
-    ("ops", &["common", "client", "chunkserver", "master"]),
+    // `bench` measures the memory of the masters' state, and the time for which they load it.
+    ("bench", &["common", "common-pages", "client", "master", "master-core", "ops"]),
+    // `ops` checks the configurations of servers.
+    ("ops", &["common", "common-net", "client", "chunkserver", "master"]),
+    // Drills report the exit of chunkservers as their parents would.
+    ("ops/drills", &["common", "common-pages", "client", "chunkserver", "ops"]),
     ("mount", &["common", "client"]),
     ("s3", &["common", "common-net", "client"]),
     ("mirror", &["common", "client"]),
@@ -43,6 +46,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "sim",
             "bench",
             "ops",
+            "ops-drills",
         ],
     ),
 ];
@@ -50,7 +54,9 @@ const EDGES: &[(&str, &[&str])] = &[
 const OWN_CRATES: &[&str] = &[
     "common",
     "common-net",
+    "common-pages",
     "master-core",
+    "master-dashboard",
     "master",
     "chunkserver-core",
     "chunkserver",
@@ -59,6 +65,7 @@ const OWN_CRATES: &[&str] = &[
     "sim",
     "bench",
     "ops",
+    "ops-drills",
     "mount",
     "s3",
     "mirror",
@@ -342,6 +349,7 @@ fn unsafe_code_is_in_the_chunkservers_shell_and_in_five_files() {
         "sim",
         "bench",
         "ops/src",
+        "ops/drills",
         "cli/src",
         "mount",
         "s3",
@@ -455,8 +463,7 @@ fn deciding_sources() -> impl Iterator<Item = (String, String)> {
     EDGES.iter().for_each(|(dir, _)| sources(&root().join(dir).join("src"), &mut files));
     files.into_iter().filter_map(|file| {
         let path = file.strip_prefix(root()).unwrap().display().to_string();
-        let is_test =
-            ["sim/src", "ops/src/drill", "tests.rs", "/tests/"].iter().any(|part| path.contains(part));
+        let is_test = ["sim/src", "ops/drills", "tests.rs", "/tests/"].iter().any(|part| path.contains(part));
         (!is_test).then(|| (path, product_code(&file)))
     })
 }

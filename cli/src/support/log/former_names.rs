@@ -42,9 +42,10 @@ const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("gateway_s3::record", "s3::http::record"),
     ("gateway_s3::tls", "s3::http::tls"),
     ("master::closing", "master::certificates::enable"),
-    ("master::dashboard", "master::http::dashboard"),
+    ("master::dashboard", "master_dashboard"),
     ("master::founding", "master::certificates::founding"),
     ("master::handover", "master::tasks::handover"),
+    ("master::http::dashboard", "master_dashboard"),
     ("master::joined", "master::tasks::join_group"),
     ("master::leader_tasks", "master::tasks"),
     ("master::membership", "master::tasks::membership"),
@@ -55,6 +56,8 @@ const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("master::rpc::delegations", "master::leader::delegation_waits"),
     ("master::rules", "master::tasks::version_upgrade"),
     ("master::steward", "master::tasks"),
+    ("ops::drill", "ops_drills::drill"),
+    ("ops::hard_disk", "ops_drills::hard_disk"),
 ];
 
 /// Replaces former module names in a log filter. The longest match wins.
@@ -86,7 +89,7 @@ mod tests {
             ("warn,gateway=debug", "warn,mount=debug,s3=debug"),
             ("gateway_s3=off,gateway=info", "s3=off,mount=info"),
             ("gateway::write_behind=debug,gateway_s3::sweep", "mount::pending::sender=debug,s3::sweep"),
-            ("master::dashboard::guard=off", "master::http::dashboard::guard=off"),
+            ("master::dashboard::guard=off", "master_dashboard::guard=off"),
             ("client=debug,chunkserver::directory=off", "client=debug,chunkserver::directory=off"),
         ];
         for (given, used) in filters {

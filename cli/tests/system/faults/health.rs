@@ -7,7 +7,7 @@ use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, until, within};
 use crate::tools::stalls::repeat_after_stall;
 use common::{ServerId, StoreId};
-use ops::drill::{FileSystem, LoopDisk};
+use ops_drills::drill::{FileSystem, LoopDisk};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

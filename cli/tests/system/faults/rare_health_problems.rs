@@ -9,7 +9,7 @@ use crate::support::wait::until;
 use common::limits::DEAD_MS;
 use common::wire::StoreInfo;
 use ops::cluster::Spec;
-use ops::drill::{FileSystem, LoopDisk};
+use ops_drills::drill::{FileSystem, LoopDisk};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::{File, Permissions};

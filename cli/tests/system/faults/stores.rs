@@ -7,7 +7,7 @@ use crate::support::needs::{Need, require};
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, until, within};
 use ops::cluster::{Cluster, Spec};
-use ops::drill::{FileSystem, LoopDisk};
+use ops_drills::drill::{FileSystem, LoopDisk};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::Path;

@@ -1,35 +1,22 @@
 //! Writes small files atomically, so that only their owner can read them. Many contain private keys.
 
-use std::fs::{File, Metadata, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use super::staged_file::{StagedFile, directory_of};
+use std::fs::{File, Metadata};
+use std::io;
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
 
 /// Atomically creates or replaces a file that is never readable by anyone but its owner. After a crash it has
 /// either the old or the new content.
 pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    write(path, bytes, None)
+    StagedFile::begin_as_only_writer(path, StagedFile::PRIVATE)?.replace(bytes)
 }
 
 /// Like `write_private`, but the file belongs to the directory's owner from the moment it appears.
 pub fn write_for_owner_of_directory(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    write(path, bytes, Some(&directory(path).metadata()?))
-}
-
-fn write(path: &Path, bytes: &[u8], owner_from: Option<&Metadata>) -> io::Result<()> {
-    let temporary = path.with_added_extension("tmp");
-    // A temporary file left by an earlier attempt may have the wrong mode.
-    match std::fs::remove_file(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = create(&temporary)?;
-    if let Some(other) = owner_from {
-        copy_owner(other, &file)?;
-    }
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    rename(&temporary, path)
+    let new = StagedFile::begin_as_only_writer(path, StagedFile::PRIVATE)?;
+    copy_owner(&directory_of(path).metadata()?, new.file())?;
+    new.replace(bytes)
 }
 
 /// Maximum number of attempts to lock a file that other processes keep replacing.
@@ -70,21 +57,10 @@ fn lock(path: &Path) -> io::Result<File> {
 /// Replaces a file with a private key. Owner and mode stay: the user of this process may be another one.
 fn replace_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let old = path.metadata()?;
-    let temporary = path.with_added_extension(format!("{:08x}.tmp", rand::random::<u32>()));
-    let mut file = create(&temporary)?;
-    let mut write = || {
-        copy_owner(&old, &file)?;
-        file.set_permissions(old.permissions())?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        rename(&temporary, path)
-    };
-    let written = write();
-    if written.is_err() {
-        // Best-effort cleanup; the error of the write is returned.
-        let _ = std::fs::remove_file(&temporary);
-    }
-    written
+    let new = StagedFile::begin(path, StagedFile::PRIVATE)?;
+    copy_owner(&old, new.file())?;
+    new.file().set_permissions(old.permissions())?;
+    new.replace(bytes)
 }
 
 fn copy_owner(from: &Metadata, to: &File) -> io::Result<()> {
@@ -93,19 +69,6 @@ fn copy_owner(from: &Metadata, to: &File) -> io::Result<()> {
         fchown(to, Some(from.uid()), Some(from.gid()))?;
     }
     Ok(())
-}
-
-fn create(path: &Path) -> io::Result<File> {
-    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
-}
-
-fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    std::fs::rename(from, to)?;
-    File::open(directory(to))?.sync_all()
-}
-
-fn directory(path: &Path) -> &Path {
-    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]

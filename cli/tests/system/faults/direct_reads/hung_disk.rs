@@ -6,7 +6,7 @@ use crate::support::needs::{Need, require};
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
 use ops::cluster::Spec;
-use ops::drill::{FileSystem, LoopDisk};
+use ops_drills::drill::{FileSystem, LoopDisk};
 use std::io::Read;
 use std::process::{Command, Stdio};
 
