@@ -12,9 +12,9 @@ from pathlib import Path
 from signal import SIGKILL, Signals
 from typing import Any
 
-from harness import PATIENCE, until
+from harness import PATIENCE, Violation, require, until
 
-from verdicts import Record, Violation, require
+from verdicts import Record
 
 
 @dataclass(frozen=True)

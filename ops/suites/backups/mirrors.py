@@ -8,13 +8,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from signal import SIGKILL
 
-from harness import until
+from harness import require, until
 
 from changes import Changes
 from commands import Command, Result
 from sites import Side
 from trees import MIB, Tree, is_readable, require_equal
-from verdicts import require
 
 DISCARD = "--discard-changes"
 WAYS = ("direct", "pull", "push")

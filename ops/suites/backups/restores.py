@@ -21,10 +21,10 @@ from signal import SIGKILL
 
 sys.path.append(str(Path(__file__).resolve().parents[2]))
 
-from harness import CAIRN, Cluster, run_isolated
+from harness import CAIRN, Cluster, Runner, Violation, require
 
 from commands import Command
-from verdicts import Record, Violation, require
+from verdicts import Record
 
 SIZES = ["--masters", "1", "--chunkservers", "3", "--segment-bytes", "16MiB", "--log-segment-bytes", "8MiB"]
 # Each user has the group with the same number.
@@ -206,28 +206,25 @@ def receive(tree: Round) -> None:
 WAYS: list[Callable[[Round], None]] = [undelete, restore, rollback, rollback_over_quota, receive]
 
 
-def run(home: Path, seed: int, rounds: int) -> None:
-    print(f"seed {seed}")
+def run(home: Path, args: argparse.Namespace) -> None:
     record, cluster = Record(), Cluster(home, command_seconds_max=120)
     cluster.start_servers(*SIZES)
     cluster.mount_detached("mnt", "--strict")
-    for number in range(rounds):
+    for number in range(args.rounds):
         way = WAYS[number % len(WAYS)]
         record.begin(f"round {number + 1} ({way.__name__})")
         try:
-            way(Round(cluster, record, random.Random(f"{seed} {number}"), f"tree{number}"))
+            way(Round(cluster, record, random.Random(f"{args.seed} {number}"), f"tree{number}"))
         except Violation as violation:
             record.report(violation.kind, violation.details)
     cluster.stop()
-    sys.exit(record.conclude())
+    record.conclude()
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--seed", type=int, default=random.randrange(1 << 30))
-    parser.add_argument("--rounds", type=int, default=50)
-    args = parser.parse_args()
-    run_isolated(lambda home: run(home, args.seed, args.rounds))
+    runner = Runner(__doc__)
+    runner.add_argument("--rounds", type=int, default=50)
+    runner.run(run)
 
 
 if __name__ == "__main__":

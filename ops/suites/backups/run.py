@@ -20,13 +20,13 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[2]))
 
-from harness import CAIRN, run_isolated
+from harness import CAIRN, Runner, Violation
 
 import streams
 import troubles
 from mirrors import Mirror
 from sites import Side, Site
-from verdicts import Record, Violation
+from verdicts import Record
 
 # The kinds of rounds, and how many of 1,000 they are.
 KINDS: dict[str, tuple[Callable[[Mirror], None], int]] = {
@@ -61,11 +61,10 @@ def plan(args: argparse.Namespace) -> list[tuple[int, str]]:
 
 
 def run(home: Path, args: argparse.Namespace) -> None:
-    print(f"seed {args.seed}")
-    record, counts, rounds = Record(), Counter[str](), plan(args)
+    record, counts = Record(), Counter[str]()
     sites = [Site(home, name, CAIRN, record) for name in ["first", "second"]]
     rng, mirror = random.Random(args.seed), None
-    for number, kind in rounds:
+    for number, kind in plan(args):
         record.begin(f"round {number} ({kind})")
         counts[kind] += 1
         began = time.monotonic()
@@ -94,22 +93,18 @@ def run(home: Path, args: argparse.Namespace) -> None:
     for site in sites:
         site.close()
     print(f"{counts.total()} rounds: " + ", ".join(f"{counts[kind]} {kind}" for kind in args.troubles))
-    sys.exit(record.conclude())
+    record.conclude()
 
 
 def main() -> None:
     kinds = "kinds:\n" + "\n".join(f"  {name:20}{work.__doc__}" for name, (work, _) in KINDS.items())
-    parser = argparse.ArgumentParser(
-        description=__doc__, epilog=kinds, formatter_class=argparse.RawTextHelpFormatter
-    )
-    parser.add_argument("--seed", type=int, default=random.randrange(1 << 30))
-    parser.add_argument("--rounds", type=int, default=100)
-    parser.add_argument(
+    runner = Runner(__doc__, epilog=kinds)
+    runner.add_argument("--rounds", type=int, default=100)
+    runner.add_argument(
         "--troubles", nargs="+", choices=KINDS, default=list(KINDS), metavar="KIND", help="only these kinds"
     )
-    parser.add_argument("--keep-going", action="store_true", help="after a violation, begin the next round")
-    args = parser.parse_args()
-    run_isolated(lambda home: run(home, args))
+    runner.add_keep_going()
+    runner.run(run)
 
 
 if __name__ == "__main__":

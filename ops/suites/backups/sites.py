@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from harness import PATIENCE, Cluster, until
+from harness import PATIENCE, Cluster, require, until
 from harness.processes import children_of
 
 from commands import Command, Result
 from trees import Tree, read_tree
-from verdicts import Record, require
+from verdicts import Record
 
 SIZES = ["--masters", "1", "--chunkservers", "1", "--segment-bytes", "16MiB", "--log-segment-bytes", "8MiB"]
 

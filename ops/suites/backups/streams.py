@@ -5,11 +5,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
+from harness import require
+
 from changes import write_at
 from mirrors import DISCARD, Mirror
 from sites import Side
 from trees import MIB, Tree, require_equal
-from verdicts import require
 
 # A sender reads 32 pieces ahead, and a small file has two.
 LATE_FILES = 24

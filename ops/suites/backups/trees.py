@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from verdicts import require
+from harness import require
 
 MIB = 1 << 20
 DIFFERENCES_SHOWN = 3

@@ -6,11 +6,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from signal import SIGINT, SIGKILL, SIGTERM
 
+from harness import require
+
 from changes import write_at
 from mirrors import BULK_BYTES, DISCARD, Mirror
 from sites import Side
 from trees import MIB, is_readable, require_equal
-from verdicts import require
 
 # A store takes no new chunks when less than 128 MiB is free.
 ROOM_BYTES = 160 * MIB

@@ -13,13 +13,13 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[2]))
 
-from harness import CAIRN, run_isolated
+from harness import CAIRN, Runner, Violation, require
 
 from mirrors import Mirror
 from sites import Side, Site
 from streams import joined, passes_check, receive, scratch, send_chain
 from trees import MIB
-from verdicts import Record, Violation, require
+from verdicts import Record
 
 
 def exchange_streams(mirror: Mirror) -> None:
@@ -56,10 +56,9 @@ def lose_and_regain(mirror: Mirror) -> None:
         side.run("mirror", "end", side.path)
 
 
-def run(home: Path, released: Path, seed: int) -> None:
-    print(f"seed {seed}")
+def run(home: Path, args: argparse.Namespace) -> None:
     record = Record()
-    old, new = Site(home, "old", released, record), Site(home, "new", CAIRN, record)
+    old, new = Site(home, "old", args.released.resolve(), record), Site(home, "new", CAIRN, record)
     ways = [("pull", None), ("push", None), ("direct", old), ("direct", new)]
     for number, ((way, only), sites) in enumerate(itertools.product(ways, [(old, new), (new, old)])):
         name = f"{sites[0].name} to {sites[1].name}, {way}" + (f" by the {only.name} command" if only else "")
@@ -67,7 +66,7 @@ def run(home: Path, released: Path, seed: int) -> None:
         record.begin(name)
         source, copy = (Side(site, f"/home{number}", (only or site).build) for site in sites)
         try:
-            mirror = Mirror(source, copy, random.Random(f"{seed} {number}"), [way])
+            mirror = Mirror(source, copy, random.Random(f"{args.seed} {number}"), [way])
             lose_and_regain(mirror)
             # Streams need no link, so this would only repeat those of `pull`.
             if way != "push":
@@ -77,15 +76,13 @@ def run(home: Path, released: Path, seed: int) -> None:
             record.report(violation.kind, violation.details)
     old.close()
     new.close()
-    sys.exit(record.conclude())
+    record.conclude()
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("released", type=Path, help="the binary of the last release")
-    parser.add_argument("--seed", type=int, default=random.randrange(1 << 30))
-    args = parser.parse_args()
-    run_isolated(lambda home: run(home, args.released.resolve(), args.seed))
+    runner = Runner(__doc__)
+    runner.add_argument("released", type=Path, help="the binary of the last release")
+    runner.run(run)
 
 
 if __name__ == "__main__":

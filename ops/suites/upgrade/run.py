@@ -10,7 +10,6 @@ CAIRN names the new binary, and only that gets CAIRN_MUTANT. The seed fixes the 
 This needs root.
 """
 
-import argparse
 import os
 import random
 import sys
@@ -21,7 +20,7 @@ from signal import SIGKILL, SIGTERM, Signals
 
 sys.path.append(str(Path(__file__).resolve().parents[2]))
 
-from harness import CAIRN, run_isolated, until
+from harness import CAIRN, Runner, until
 
 from contents import Contents
 from deployment import CHUNKSERVERS, GATEWAY_ADDRESS, MASTERS, POLL_SECONDS, Build, Deployment
@@ -59,7 +58,6 @@ class Upgrade:
         self.contents = Contents(self.cluster, seed)
 
     def run(self) -> None:
-        print(f"seed {self.seed}")
         self.begin_with_old_build()
         self.upgrade_with_way_back()
         self.return_to_old_build()
@@ -278,11 +276,9 @@ class Upgrade:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("old", type=Path, metavar="OLD_BINARY")
-    parser.add_argument("--seed", type=int, default=random.randrange(1 << 30))
-    args = parser.parse_args()
-    run_isolated(lambda home: Upgrade(home, args.old, args.seed).run())
+    runner = Runner(__doc__)
+    runner.add_argument("old", type=Path, metavar="OLD_BINARY")
+    runner.run(lambda home, args: Upgrade(home, args.old, args.seed).run())
 
 
 if __name__ == "__main__":

@@ -7,6 +7,8 @@ number. So a lost commit shows as a missing number, and a lost page as a balance
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from harness import require
+
 WRONG_BALANCES = """
     select count(*) from (
         select id from (
@@ -15,15 +17,6 @@ WRONG_BALANCES = """
             union all select target, -amount from transfers
         ) entries group by id having sum(amount) != 0
     ) wrong"""
-
-
-class Wrong(Exception):
-    """A promise is broken."""
-
-
-def expect(is_so: bool, fault: str) -> None:
-    if not is_so:
-        raise Wrong(fault)
 
 
 @dataclass
@@ -36,7 +29,7 @@ class Ledger:
 
     def check(self, name: str, found: list[int]) -> None:
         lost = sorted(self.durable - set(found))
-        expect(not lost, f"{name} has lost {len(lost)} of {len(self.durable)} durable commits, such as {lost[:5]}")
+        require(not lost, f"{name} has lost {len(lost)} of {len(self.durable)} durable commits, such as {lost[:5]}")
 
 
 class Database(Protocol):
@@ -53,7 +46,7 @@ class Database(Protocol):
         """Begins a transaction, and does not wait for it."""
 
     def check(self) -> None:
-        """Closes the database, and raises `Wrong` if it is damaged or has lost a commit. Work can go on afterwards."""
+        """Closes the database, and raises `Violation` after damage or a lost commit. Work can go on afterwards."""
 
     def kill(self) -> None:
         """Ends all processes that are left."""

@@ -16,8 +16,8 @@ from pathlib import Path
 from random import Random
 from subprocess import DEVNULL, PIPE, STDOUT
 
-from harness import PATIENCE, until
-from ledger import WRONG_BALANCES, Ledger, Wrong, expect
+from harness import PATIENCE, Violation, require, until
+from ledger import WRONG_BALANCES, Ledger
 from postgres import Postgres, transfer
 
 PAUSE_SECONDS = 0.25
@@ -39,9 +39,9 @@ def attempt(*command: str | Path) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(command, input="", capture_output=True, text=True, check=False, timeout=PATIENCE)
 
 
-def require(*command: str | Path) -> str:
+def run_checked(*command: str | Path) -> str:
     done = attempt(*command)
-    expect(done.returncode == 0, f"{command[0]} fails: {done.stdout[:500]}{done.stderr[:500]}")
+    require(done.returncode == 0, f"{command[0]} fails: {done.stdout[:500]}{done.stderr[:500]}")
     return done.stdout
 
 
@@ -56,9 +56,9 @@ class Console:
         assert self._process.stdout
         output, text = self._process.stdout.fileno(), b""
         while not text.endswith(self._prompt):
-            expect(bool(select.select([output], [], [], ANSWER_SECONDS_MAX)[0]), "it hangs")
+            require(bool(select.select([output], [], [], ANSWER_SECONDS_MAX)[0]), "it hangs")
             if not (more := os.read(output, 4096)):
-                raise Wrong(f"it ends with status {self._process.wait()}: {text.decode().strip()}")
+                raise Violation(f"it ends with status {self._process.wait()}: {text.decode().strip()}")
             text += more
         return text.removesuffix(self._prompt).decode().strip()
 
@@ -67,11 +67,11 @@ class Console:
         assert self._process.stdin
         self._process.stdin.write(f"{lines}\n".encode())
         answer = self.answer()
-        expect(bool(re.fullmatch(expected, answer)), f"it answers: {answer}")
+        require(bool(re.fullmatch(expected, answer)), f"it answers: {answer}")
 
     def close(self) -> None:
         rest, status = self._process.communicate(timeout=PATIENCE)[0], self._process.returncode
-        expect(status == 0 and not rest.strip(), f"it ends with status {status}: {rest.decode().strip()}")
+        require(status == 0 and not rest.strip(), f"it ends with status {status}: {rest.decode().strip()}")
 
 
 class Load(ABC):
@@ -90,21 +90,21 @@ class Load(ABC):
     def stop(self) -> None:
         self._stop.set()
         self._thread.join(PATIENCE)
-        expect(not self._thread.is_alive(), "it hangs")
-        expect(not self.fault, str(self.fault))
+        require(not self._thread.is_alive(), "it hangs")
+        require(not self.fault, str(self.fault))
         self._close()
 
     def _run(self) -> None:
         durable = 0
         try:
             while not self._stop.wait(PAUSE_SECONDS):
-                expect(self.steps < STEPS_MAX, "the load has run out of steps")
+                require(self.steps < STEPS_MAX, "the load has run out of steps")
                 number = self.steps + 1
                 if self._step(number):
                     self.ledger.durable.update(range(durable + 1, number + 1))
                     self.ledger.commits, durable = self.ledger.commits + 1, number
                 self.steps = number
-        except (Wrong, OSError) as error:
+        except (Violation, OSError) as error:
             self.fault = str(error)
 
     @abstractmethod
@@ -113,11 +113,11 @@ class Load(ABC):
 
     @abstractmethod
     def _close(self) -> None:
-        """Ends the program, and raises `Wrong` if it has reported any error."""
+        """Ends the program, and raises `Violation` if it has reported any error."""
 
     @abstractmethod
     def check_refusal(self) -> None:
-        """Raises `Wrong` unless the program's locks keep out another one on the second mount."""
+        """Raises `Violation` unless the program's locks keep out another one on the second mount."""
 
     @abstractmethod
     def check_data(self) -> None:
@@ -155,7 +155,7 @@ class PostgresLoad(Load):
         log = self._server.log.read_bytes()[self._log_start :].decode()
         self._server.kill()
         errors = re.findall(r"(?:WARNING|ERROR|FATAL|PANIC|could not).*", log)
-        expect(not errors, f"it logs {errors[:5]}")
+        require(not errors, f"it logs {errors[:5]}")
 
     def check_refusal(self) -> None:
         """PostgreSQL takes no file locks."""
@@ -225,18 +225,18 @@ class SqliteLoad(Load):
     def check_refusal(self) -> None:
         # In this mode, SQLite asks for the lock before it touches the index of a write-ahead log.
         done = attempt("sqlite3", self._elsewhere, "pragma locking_mode=exclusive; begin exclusive")
-        expect("database is locked" in done.stderr, f"the second mount is not refused: {done.stderr}")
+        require("database is locked" in done.stderr, f"the second mount is not refused: {done.stderr}")
 
     def check_data(self) -> None:
         def query(sql: str) -> str:
-            return require("sqlite3", self._elsewhere, sql).strip()
+            return run_checked("sqlite3", self._elsewhere, sql).strip()
 
         verdict = query("pragma integrity_check(3)")
-        expect(verdict == "ok", f"it is damaged: {verdict}")
+        require(verdict == "ok", f"it is damaged: {verdict}")
         whole = query(f"select number from transfers where filler = {self.FILLER}")
         self.ledger.check(self.name, [int(number) for number in whole.split()])
         wrong = query(WRONG_BALANCES)
-        expect(wrong == "0", f"it has {wrong} accounts that differ from their transfers")
+        require(wrong == "0", f"it has {wrong} accounts that differ from their transfers")
 
 
 class QemuLoad(Load):
@@ -250,7 +250,7 @@ class QemuLoad(Load):
         super().__init__("qemu-nbd", "disk.qcow2")
         image, self._elsewhere = places.mount / "disk.qcow2", places.other / "disk.qcow2"
         self._home, self._log = places.home, places.home / "qemu-nbd.log"
-        require("qemu-img", "create", "-f", "qcow2", image, str(self.IMAGE_BYTES))
+        run_checked("qemu-img", "create", "-f", "qcow2", image, str(self.IMAGE_BYTES))
 
         socket, pid_file = places.home / "nbd.socket", places.home / "nbd.pid"
         options = ["--cache=writeback", f"--socket={socket}", f"--pid-file={pid_file}", "--image-opts"]
@@ -282,11 +282,11 @@ class QemuLoad(Load):
     def _close(self) -> None:
         self._client.close()
         status, log = self._server.wait(PATIENCE), self._log.read_text()
-        expect(status == 0 and not log, f"the server ends with status {status}: {log}")
+        require(status == 0 and not log, f"the server ends with status {status}: {log}")
 
     def check_refusal(self) -> None:
         done = attempt("qemu-io", "--image-opts", self._with_locks(self._elsewhere), "--cmd", "quit")
-        expect('Failed to get "write" lock' in done.stderr, f"the second mount is not refused: {done.stderr}")
+        require('Failed to get "write" lock' in done.stderr, f"the second mount is not refused: {done.stderr}")
 
     def check_data(self) -> None:
         expected = self._home / "expected.raw"
@@ -295,5 +295,5 @@ class QemuLoad(Load):
             for number in self.ledger.durable:
                 for offset, byte in self._blocks(number):
                     os.pwrite(file.fileno(), bytes([byte]) * self.BLOCK_BYTES, offset)
-        require("qemu-img", "check", "-f", "qcow2", self._elsewhere)
-        require("qemu-img", "compare", "-f", "qcow2", "-F", "raw", self._elsewhere, expected)
+        run_checked("qemu-img", "check", "-f", "qcow2", self._elsewhere)
+        run_checked("qemu-img", "compare", "-f", "qcow2", "-F", "raw", self._elsewhere, expected)

@@ -21,10 +21,9 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[3]))
 
-from harness import PATIENCE, Cluster, TimedOut, run_isolated, until
+from harness import PATIENCE, Cluster, TimedOut, Violation, require, run_isolated, until
 from harness.cluster import SIZES
 from harness.network import FarMachine
-from ledger import Wrong, expect
 from loads import Load, Places, PostgresLoad, QemuLoad, SqliteLoad
 
 KINDS = ["masters", "link"]
@@ -67,7 +66,7 @@ class Drill:
     def _survive(self, kind: str, seconds: float) -> None:
         self._transaction.delays_commit = True
         until("writes of an open transaction", self._transaction.has_uncommitted_writes)
-        expect(self._locked_files <= self._claimed_files(), "the masters do not list all locks")
+        require(self._locked_files <= self._claimed_files(), "the masters do not list all locks")
 
         with self._without_masters() if kind == "masters" else self._without_link():
             print(f"{kind}: the outage begins")
@@ -121,7 +120,7 @@ class Drill:
         goals = {load: load.steps + PROGRESS_STEPS for load in self._loads}
         with suppress(TimedOut):
             until("progress", lambda: all(load.fault or load.steps >= goal for load, goal in goals.items()))
-        self._with_each(lambda load: expect(load.steps >= goals[load], f"it stands still for {PATIENCE} s"))
+        self._with_each(lambda load: require(load.steps >= goals[load], f"it stands still for {PATIENCE} s"))
 
     def _with_each(self, action: Callable[[Load], None]) -> None:
         """Ends the run if a load has a fault, but only after the others have shown theirs."""
@@ -129,8 +128,8 @@ class Drill:
             try:
                 if not load.fault:
                     action(load)
-            except Wrong as wrong:
-                load.fault = str(wrong)
+            except Violation as violation:
+                load.fault = str(violation)
         if failed := [load for load in self._loads if load.fault]:
             sys.exit("\n".join(f"{load.name}, after {load.steps} steps: {load.fault}" for load in failed))
 
@@ -144,7 +143,7 @@ def run(home: Path, args: argparse.Namespace) -> None:
         for mount in cluster.mounts:
             mount.kill()
     cluster.stop()
-    expect(not cluster.panics(), "a server or a mount has panicked")
+    require(not cluster.panics(), "a server or a mount has panicked")
     print("all is well")
 
 

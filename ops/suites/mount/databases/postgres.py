@@ -14,8 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 from random import Random
 
-from harness import PATIENCE, until
-from ledger import WRONG_BALANCES, Ledger, expect
+from harness import PATIENCE, require, until
+from ledger import WRONG_BALANCES, Ledger
 
 USER = "postgres"
 SESSIONS = 2
@@ -92,7 +92,7 @@ class Session:
 
     def has_committed(self) -> bool:
         assert self.process.stdout
-        expect(bool(select.select([self.process.stdout], [], [], 2 * PATIENCE)[0]), "postgresql hangs")
+        require(bool(select.select([self.process.stdout], [], [], 2 * PATIENCE)[0]), "postgresql hangs")
         self.number = None
         return self.process.stdout.readline() == b"committed\n"
 
@@ -119,7 +119,7 @@ class Postgres:
 
     def _require(self, command: list[str | Path], text: str = "") -> str:
         done = self._run(command, text)
-        expect(done.returncode == 0, f"postgresql fails, see {self.log}: {done.stdout[:500]}{done.stderr[:500]}")
+        require(done.returncode == 0, f"postgresql fails, see {self.log}: {done.stdout[:500]}{done.stderr[:500]}")
         return done.stdout
 
     def start(self) -> None:
@@ -178,7 +178,7 @@ class Postgres:
         goal, end = self.ledger.commits + self._rng.randint(1, 3), time.monotonic() + 4 * PATIENCE
         failures = 0
         while self.ledger.commits < goal:
-            expect(time.monotonic() < end, f"postgresql commits nothing any more, see {self.log}")
+            require(time.monotonic() < end, f"postgresql commits nothing any more, see {self.log}")
             commits = self.ledger.commits
             self._begin()
             self._collect()
@@ -208,11 +208,11 @@ class Postgres:
         rows = self._require(self.psql("--command", "select number, count(*) from transfers group by 1")).split()
         counts = {int(number): int(count) for number, count in (row.split("|") for row in rows)}
         self.ledger.check(self.name, list(counts))
-        expect(set(counts.values()) <= {SPREAD}, "postgresql has only a part of a commit")
+        require(set(counts.values()) <= {SPREAD}, "postgresql has only a part of a commit")
         accounts = int(self._require(self.psql("--command", "select count(*) from accounts")))
-        expect(accounts == ACCOUNTS, f"postgresql has {accounts} accounts instead of {ACCOUNTS}")
+        require(accounts == ACCOUNTS, f"postgresql has {accounts} accounts instead of {ACCOUNTS}")
         wrong = int(self._require(self.psql("--command", WRONG_BALANCES)))
-        expect(wrong == 0, f"postgresql has {wrong} accounts that differ from their transfers")
+        require(wrong == 0, f"postgresql has {wrong} accounts that differ from their transfers")
 
     def _end_sessions(self) -> None:
         while self._sessions:

@@ -10,18 +10,15 @@ CAIRN names the binary. This needs root, and Debian's package postgresql.
 
 import argparse
 import random
-import shutil
-import signal
 import sys
-import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[3]))
 
-from harness import Cluster
-from ledger import Database, Wrong
+from harness import Cluster, Runner, Violation
+from ledger import Database
 from postgres import Postgres
 from sqlite import MODES, Sqlite
 
@@ -43,9 +40,9 @@ class Drill:
             if database.name not in self.faults:
                 try:
                     action(database)
-                except Wrong as wrong:
-                    self.faults[database.name] = str(wrong)
-                    print(f"wrong after {self.crashes} crashes: {wrong}", flush=True)
+                except Violation as violation:
+                    self.faults[database.name] = str(violation)
+                    print(f"wrong after {self.crashes} crashes: {violation}", flush=True)
                     database.kill()
 
     def run(self) -> None:
@@ -84,18 +81,7 @@ class Drill:
             self.cluster.stop()
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("crashes", type=int)
-    parser.add_argument("--seed", type=int, default=random.randrange(1 << 30))
-    parser.add_argument("--only", nargs="+", choices=NAMES, default=NAMES, metavar="NAME", help=", ".join(NAMES))
-    parser.add_argument("--strict", action="store_true", help="mount with this option")
-    parser.add_argument("--chunkservers", type=int, default=1)
-    args = parser.parse_args()
-    print(f"seed {args.seed}", flush=True)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
-    home = Path(tempfile.mkdtemp(prefix="cairn-databases-"))
-    home.chmod(0o755)
+def run(home: Path, args: argparse.Namespace) -> None:
     drill = Drill(Cluster(home), args)
     try:
         drill.run()
@@ -104,12 +90,19 @@ def main() -> int:
     for database in sorted(drill.databases, key=lambda database: database.name):
         print(f"{database.name}: {database.ledger.commits} commits, {database.ledger.errors} errors")
     if drill.faults:
-        print(f"wrong: {', '.join(drill.faults)}; the cluster and the logs are in {home}")
-        return 1
-    shutil.rmtree(home)
+        print(f"wrong: {', '.join(drill.faults)}")
+        sys.exit(1)
     print(f"all is well after {drill.crashes} crashes")
-    return 0
+
+
+def main() -> None:
+    runner = Runner(__doc__)
+    runner.add_argument("crashes", type=int)
+    runner.add_argument("--only", nargs="+", choices=NAMES, default=NAMES, metavar="NAME", help=", ".join(NAMES))
+    runner.add_argument("--strict", action="store_true", help="mount with this option")
+    runner.add_argument("--chunkservers", type=int, default=1)
+    runner.run(run)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -15,8 +15,8 @@ from pathlib import Path
 from random import Random
 from typing import Literal
 
-from harness import PATIENCE
-from ledger import WRONG_BALANCES, Ledger, Wrong, expect
+from harness import PATIENCE, Violation, require
+from ledger import WRONG_BALANCES, Ledger
 
 PROGRAMS = 3
 ACCOUNTS = 300
@@ -154,7 +154,7 @@ class Sqlite:
 
     def _answering(self) -> Program:
         ready = wait([program.requests for program in self._busy()], 2 * PATIENCE)
-        expect(bool(ready), f"{self.name} hangs")
+        require(bool(ready), f"{self.name} hangs")
         return next(program for program in self._programs if program.requests is ready[0])
 
     def _collect(self) -> None:
@@ -168,7 +168,7 @@ class Sqlite:
             # The index of a write-ahead log is a mapping, and one of a file with lost data ends its program.
             program.process.join()
             status = program.process.exitcode
-            expect(status == -signal.SIGBUS, f"a program of {self.name} ends with {status}")
+            require(status == -signal.SIGBUS, f"a program of {self.name} ends with {status}")
             self._programs[self._programs.index(program)], error = self._new_program(), "SIGBUS"
         if error:
             # SQLite also calls a database malformed if a read fails with EIO, so only `check` decides about damage.
@@ -187,7 +187,7 @@ class Sqlite:
         """Programs take turns at random, so some keep idle connections while others fail and connect again."""
         goal, end = self.ledger.commits + self._rng.randint(*COMMITS), time.monotonic() + PATIENCE
         while self.ledger.commits < goal:
-            expect(time.monotonic() < end, f"{self.name} commits nothing any more: {self._last_error}")
+            require(time.monotonic() < end, f"{self.name} commits nothing any more: {self._last_error}")
             self._begin()
             self._collect()
         self._finish()
@@ -207,12 +207,12 @@ class Sqlite:
         try:
             with closing(sqlite3.connect(self._elsewhere, timeout=PATIENCE)) as connection:
                 verdict = connection.execute("pragma integrity_check(3)").fetchall()
-                expect(verdict == [("ok",)], f"{self.name} is damaged: {verdict}")
+                require(verdict == [("ok",)], f"{self.name} is damaged: {verdict}")
                 self.ledger.check(self.name, [row[0] for row in connection.execute("select number from transfers")])
                 wrong = connection.execute(WRONG_BALANCES).fetchone()[0]
-                expect(wrong == 0, f"{self.name} has {wrong} accounts that differ from their transfers")
+                require(wrong == 0, f"{self.name} has {wrong} accounts that differ from their transfers")
         except sqlite3.DatabaseError as error:
-            raise Wrong(f"{self.name} is damaged: {error}") from error
+            raise Violation(f"{self.name} is damaged: {error}") from error
 
     def kill(self) -> None:
         for program in self._programs:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 
+from harness import Violation
 from machines import (
     FALLOC_FL_KEEP_SIZE,
     FALLOC_FL_PUNCH_HOLE,
@@ -15,7 +16,7 @@ from machines import (
     fallocate,
     read_path,
 )
-from model import File, Violation
+from model import File
 from programs import Programs, Step
 from world import DIRECTORIES, INBOX
 

@@ -13,8 +13,7 @@ from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from typing import ParamSpec, TypeVar
 
-from harness import Cluster
-from model import Violation
+from harness import Cluster, Violation
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -5,14 +5,6 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 
 
-class Violation(Exception):
-    """A promise is broken. Violations with the same `kind` count as one."""
-
-    def __init__(self, kind: str, detail: str = "") -> None:
-        super().__init__(f"{kind}: {detail}" if detail else kind)
-        self.kind = kind
-
-
 def names_of(errors: set[int]) -> str:
     return ", ".join(sorted(errno.errorcode[error] for error in errors)) or "none"
 

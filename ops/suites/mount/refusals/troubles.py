@@ -8,7 +8,7 @@ import signal
 from dataclasses import dataclass
 from random import Random
 
-from harness import until
+from harness import Violation, until
 from machines import (
     Failed,
     create,
@@ -17,7 +17,7 @@ from machines import (
     sync_directory,
     write_until_refused,
 )
-from model import File, Handle, Violation
+from model import File, Handle
 from programs import MIB, Programs, Step, some_data
 from world import BUCKET, CAPACITY_BYTES, DIRECTORIES, INBOX, WRITERS
 

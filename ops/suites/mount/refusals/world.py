@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ParamSpec, TypeVar
 
-from harness import Cluster
+from harness import Cluster, Violation
 from harness.wire import Request
 from machines import Failed, Machine, read, read_path
-from model import Contents, File, Handle, Version, Violation, Write, names_of
+from model import Contents, File, Handle, Version, Write, names_of
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -21,16 +21,9 @@ from dataclasses import dataclass
 from multiprocessing.synchronize import Event
 from pathlib import Path
 
+from harness import require
+
 PAGE = mmap.PAGESIZE
-
-
-class Wrong(Exception):
-    """A promise is broken."""
-
-
-def expect(is_so: bool, fault: str) -> None:
-    if not is_so:
-        raise Wrong(fault)
 
 
 @dataclass
@@ -66,7 +59,7 @@ class Load:
         """Runs a program. Returns whether it has succeeded."""
         done = subprocess.run(command, capture_output=True, text=True, check=False, env=os.environ | {"LC_ALL": "C"})
         if done.returncode != 0:
-            expect(self.may_fail and os.strerror(errno.EIO) in done.stderr, f"{command}: {done.stdout}{done.stderr}")
+            require(self.may_fail and os.strerror(errno.EIO) in done.stderr, f"{command}: {done.stdout}{done.stderr}")
             self.failures += 1
         return done.returncode == 0
 
@@ -81,8 +74,8 @@ def appends(load: Load) -> str:
             done.add(number)
     os.close(log)
     found = [int(line) for line in (load.there / "log").read_bytes().splitlines()]
-    expect(len(found) == len(set(found)), "an append is doubled")
-    expect(done <= set(found), f"appends are lost: {sorted(done - set(found))[:10]}")
+    require(len(found) == len(set(found)), "an append is doubled")
+    require(done <= set(found), f"appends are lost: {sorted(done - set(found))[:10]}")
     return f"{len(done)} records"
 
 
@@ -96,7 +89,7 @@ def writes(load: Load) -> str:
             try:
                 for _ in range(load.rng.randrange(1, 40)):
                     more = load.rng.randbytes(load.rng.choice([1, 10, PAGE, 100_000]))
-                    expect(os.write(file, more) == len(more), "a write is short")
+                    require(os.write(file, more) == len(more), "a write is short")
                     data += more
                     if load.rng.random() < 0.2:
                         os.fsync(file)
@@ -107,7 +100,7 @@ def writes(load: Load) -> str:
             is_closed = True
         if is_closed or synced > 0:
             found = (load.there / name).read_bytes()
-            expect(found == data if is_closed else found[:synced] == data[:synced], f"{name} is wrong")
+            require(found == data if is_closed else found[:synced] == data[:synced], f"{name} is wrong")
             (load.there / name).unlink()
     return f"{files + 1} files"
 
@@ -132,10 +125,10 @@ def counts(load: Load) -> str:
     if other == 0:
         os.write(writer, done.to_bytes(8, "big"))
         os._exit(load.failures > 0)
-    expect(os.waitpid(other, 0)[1] == 0, "the program on the other mount has failed")
+    require(os.waitpid(other, 0)[1] == 0, "the program on the other mount has failed")
     done += int.from_bytes(os.read(reader, 8), "big")
     found = int.from_bytes((load.there / "count").read_bytes(), "big")
-    expect(done <= found <= done + load.failures, f"the count is {found}, not {done}")
+    require(done <= found <= done + load.failures, f"the count is {found}, not {done}")
     return f"{done} increments"
 
 
@@ -159,8 +152,8 @@ def database(load: Load) -> str:
     if connection:
         connection.close()
     check = sqlite3.connect(load.there / "db", timeout=120)
-    expect(check.execute("pragma integrity_check").fetchall() == [("ok",)], "the database is damaged")
-    expect(done <= {row[0] for row in check.execute("select n from t")}, "a commit is lost")
+    require(check.execute("pragma integrity_check").fetchall() == [("ok",)], "the database is damaged")
+    require(done <= {row[0] for row in check.execute("select n from t")}, "a commit is lost")
     return f"{len(done)} rows"
 
 
@@ -179,7 +172,7 @@ def archive(load: Load) -> str:
             if load.run("tar", "-xf", f"{local}/tar", "-C", load.here):
                 same, _, _ = filecmp.cmpfiles(f"{local}/tree", load.there / "tree", names, shallow=False)
                 times = {(load.there / "tree" / name).stat().st_mtime for name in names}
-                expect(same == names and times == {1000}, "tar has succeeded, and the tree is wrong")
+                require(same == names and times == {1000}, "tar has succeeded, and the tree is wrong")
                 done += 1
             shutil.rmtree(load.there / "tree", ignore_errors=True)
     return f"{done} trees"
@@ -196,7 +189,7 @@ def removal(load: Load) -> str:
     for _ in range(1000):
         if load.run("rm", "-rf", load.here / "many"):
             break
-    expect(not (load.there / "many").exists(), "the directory is still there")
+    require(not (load.there / "many").exists(), "the directory is still there")
     return f"{load.names} names"
 
 
@@ -224,10 +217,10 @@ def mapping(load: Load) -> str:
             os._exit(0)
         status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
         if status == 0:
-            expect((load.there / "map").read_bytes() == number.to_bytes(8, "big") * (8 * PAGE), "a synced page is lost")
+            require((load.there / "map").read_bytes() == number.to_bytes(8, "big") * (8 * PAGE), "a synced page is lost")
             done += 1
         else:
-            expect(load.may_fail and status in [errno.EIO, -signal.SIGBUS], f"the program has ended with {status}")
+            require(load.may_fail and status in [errno.EIO, -signal.SIGBUS], f"the program has ended with {status}")
             load.failures += 1
     return f"{done} rounds"
 

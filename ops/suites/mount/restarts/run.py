@@ -6,7 +6,6 @@ usage: run.py restart|kill COUNT MOUNT OTHER
 MOUNT and OTHER are two mounts of the same directory. `restart` uses `cairn mount --restart`, and `kill` SIGKILL.
 """
 
-import argparse
 import multiprocessing
 import os
 import random
@@ -21,8 +20,9 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[3]))
 
+from harness import Runner, Violation, require
 from harness.processes import process_of_mount
-from loads import LOADS, Load, Wrong, expect, make_names, random_programs
+from loads import LOADS, Load, make_names, random_programs
 
 # Seconds after which a program or the mount counts as hung.
 HANGS = 600
@@ -32,7 +32,7 @@ def worker_of(point: Path) -> int:
     """The process that answers the kernel. The mount must have been made with this path."""
     worker = process_of_mount(point, is_worker=True)
     if not worker:
-        raise Wrong(f"no worker serves {point}")
+        raise Violation(f"no worker serves {point}")
     return worker
 
 
@@ -59,16 +59,15 @@ def replace(how: str, cairn: str, point: Path) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("how", choices=["restart", "kill"])
-    parser.add_argument("count", type=int)
-    parser.add_argument("mount", type=Path)
-    parser.add_argument("other", type=Path)
-    parser.add_argument("--cairn", default="cairn", help="the program")
-    parser.add_argument("--names", type=int, default=100_000, help="size of the directory for `rm -r`")
-    parser.add_argument("--seed", type=int, default=random.randrange(1 << 30))
-    parser.add_argument("--idle", action="store_true", help="measure the pause of a restart, without other programs")
-    args = parser.parse_args()
+    runner = Runner(__doc__)
+    runner.add_argument("how", choices=["restart", "kill"])
+    runner.add_argument("count", type=int)
+    runner.add_argument("mount", type=Path)
+    runner.add_argument("other", type=Path)
+    runner.add_argument("--cairn", default="cairn", help="the program")
+    runner.add_argument("--names", type=int, default=100_000, help="size of the directory for `rm -r`")
+    runner.add_argument("--idle", action="store_true", help="measure the pause of a restart, without other programs")
+    args = runner.parse_args()
     print(f"seed {args.seed}", flush=True)
     rng, name, may_fail = random.Random(args.seed), f"restarts.{os.getpid()}", args.how == "kill"
     programs = [] if args.idle else LOADS if may_fail else [*LOADS, random_programs]
@@ -98,7 +97,7 @@ def main() -> None:
     for process in running:
         process.join(HANGS)
     failed = [f"{process.name} ({'hangs' if process.is_alive() else 'failed'})" for process in running if process.exitcode != 0]
-    expect(not failed, ", ".join(failed))
+    require(not failed, ", ".join(failed))
     if args.idle:
         probe.join()
         print(f"the longest pair of calls took {max(pauses):.3f} s")
@@ -109,5 +108,5 @@ def main() -> None:
 if __name__ == "__main__":
     try:
         main()
-    except Wrong as wrong:
-        sys.exit(f"wrong: {wrong}")
+    except Violation as violation:
+        sys.exit(f"wrong: {violation}")

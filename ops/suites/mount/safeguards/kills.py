@@ -11,9 +11,11 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
+from harness import Violation
+
 import kill_calls as calls
 from kill_calls import MAPPED, PAGE, SECTOR, Case, Step
-from programs import Program, Violation
+from programs import Program
 from rounds import Round
 
 # So many cases share a pause.

@@ -9,10 +9,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness import TimedOut, until
+from harness import TimedOut, Violation, until
 
 from links_model import Directory, File, Name
-from programs import Program, Violation, store, sync
+from programs import Program, store, sync
 from rounds import Round
 
 DIRECTORIES_MIN, FILES_MIN = 6, 4

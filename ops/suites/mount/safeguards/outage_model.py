@@ -2,8 +2,9 @@
 
 import threading
 
+from harness import Violation
+
 from outage_calls import PAGES_MAX, View
-from programs import Violation
 
 # The numbers at places: the length, the journal and each page. Pages behind the end have 0.
 State = dict[str, int]

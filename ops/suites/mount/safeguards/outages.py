@@ -15,12 +15,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
-from harness import PATIENCE, Mount
+from harness import PATIENCE, Mount, Violation
 
 import outage_calls as calls
 from outage_calls import PAGES_MAX, Handle
 from outage_model import LockedFile, State, filled, state_of
-from programs import Failed, Violation, store, sync
+from programs import Failed, store, sync
 from rounds import Round
 
 FILES = 16

@@ -13,7 +13,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import ParamSpec, TypeVar
 
-from harness import PATIENCE
+from harness import PATIENCE, Violation
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -22,14 +22,6 @@ T = TypeVar("T")
 CALL_SECONDS_MAX = PATIENCE + 60
 
 libc = ctypes.CDLL(None, use_errno=True)
-
-
-class Violation(Exception):
-    """Violations of one `kind` are reported once in a round."""
-
-    def __init__(self, kind: str, details: str) -> None:
-        super().__init__(f"{kind}: {details}")
-        self.kind = kind
 
 
 class Failed(Violation):

@@ -16,8 +16,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 
+from harness import Violation
+
 import rights_calls as calls
-from programs import Program, Violation, store, sync
+from programs import Program, store, sync
 from rights_model import READ, ROOT, USERS, WRITE, Acl, Entry, Inode, User
 from rounds import Round
 

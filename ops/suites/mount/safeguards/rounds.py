@@ -8,10 +8,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from harness import Cluster, Mount
+from harness import Cluster, Mount, Violation
 from harness.network import FarMachine
 
-from programs import Program, Violation
+from programs import Program
 
 # The number of calls that are printed with a violation.
 SHOWN = 30

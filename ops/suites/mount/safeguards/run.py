@@ -16,18 +16,14 @@ not the timing, so a violation may need several tries. CAIRN names the binary. T
 """
 
 import argparse
-import itertools
 import multiprocessing
-import random
 import sys
-import time
-from collections import Counter
 from dataclasses import replace
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[3]))
 
-from harness import PATIENCE, Cluster, run_isolated
+from harness import PATIENCE, Cluster, Rounds, Runner
 from harness.cluster import SIZES
 from harness.network import FarMachine
 
@@ -47,27 +43,20 @@ PARTS: dict[str, type[Outage | Rights | Links | Kills]] = {
 
 def run_part(world: World, part: str, args: argparse.Namespace) -> None:
     """Runs in a process of its own, whose status tells whether all was well."""
-    end = time.monotonic() + (args.seconds or 0)
-    counts, seeds_by_kind = Counter[str](), dict[str, list[int]]()
-    for seed in itertools.count(args.seed):
-        print(f"seed {seed}, {world.mode}: {part}\n", end="")
-        this = Round(world, part, seed, counts)
+    rounds = Rounds(args)
+    for seed in rounds.seeds(lambda _: part):
+        this = Round(world, part, seed, rounds.counts)
         with this.reporting():
             PARTS[part](this).run()
         this.end()
 
         for kind, report in this.reports.items():
             print(f"{report}\n", end="")
-            seeds_by_kind.setdefault(kind, []).append(seed)
-        counts["rounds"] += 1
-        is_over = time.monotonic() > end if args.seconds else counts["rounds"] >= args.rounds
-        if is_over or (seeds_by_kind and not args.keep_going):
-            break
+            rounds.add(kind, f"seed {seed} of {part}")
+        rounds.counts["rounds"] += 1
 
-    print(f"{part}: " + ", ".join(f"{count} {what}" for what, count in counts.most_common()))
-    for kind, seeds in seeds_by_kind.items():
-        print(f"violation in {part}: {kind} (seeds {', '.join(map(str, seeds))})")
-    sys.exit(1 if seeds_by_kind else 0)
+    print(f"{part}: {rounds.summary()}")
+    rounds.exit_if_violated()
 
 
 def run(home: Path, args: argparse.Namespace) -> None:
@@ -95,19 +84,11 @@ def run(home: Path, args: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    length, modes = parser.add_mutually_exclusive_group(), parser.add_mutually_exclusive_group()
-    length.add_argument("--rounds", type=int, default=1, help="for each part")
-    length.add_argument("--seconds", type=float, help="begin new rounds for so long")
-    for mode in ["strict", "write-behind"]:
-        modes.add_argument(f"--{mode}", dest="mode", action="store_const", const=mode, help="for all mounts")
-    parser.set_defaults(mode="default")
-    parser.add_argument("--seed", type=int, default=random.randrange(1 << 30), help="that of the first round")
-    parser.add_argument("--steps", type=int, default=150, help="in a round of rights, links or kills")
-    parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS), help="run only these")
-    parser.add_argument("--keep-going", action="store_true", help="after a violation, begin the next round")
-    args = parser.parse_args()
-    run_isolated(lambda home: run(home, args))
+    runner = Runner(__doc__)
+    runner.add_rounds("rounds", 1, "for each part")
+    runner.add_argument("--steps", type=int, default=150, help="in a round of rights, links or kills")
+    runner.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS), help="run only these")
+    runner.run(run)
 
 
 if __name__ == "__main__":
