@@ -9,7 +9,7 @@ export MALLOC_CONF=thp:always,metadata_thp:always
 # The directory outlives this checkout, and some tools record their path.
 tools=$(realpath -m target/tools)
 # The commit of the last release, and its program.
-last_release=$(cat ops/suites/upgrade/LAST_RELEASE)
+last_release=$(cat tests/suites/upgrade/LAST_RELEASE)
 released=$tools/cairn-$last_release
 
 # Without `cargo build`, and without `-p`: these choose other features of some packages, which would then be built twice.
@@ -118,18 +118,18 @@ advisories() {
 # Checks the Python programs that have types. Earlier ones have none.
 typed_python() {
     local bin=$tools/python/bin
-    local folder folders=(ops/suites/{backups,kernels,upgrade,mount/{crash_order,databases,locked_files,refusals,restarts,safeguards}})
+    local folder folders=(tests/suites/{backups,kernels,upgrade,mount/{crash_order,databases,locked_files,refusals,restarts,safeguards}})
     local peers=(bench/peers/{hard_disks,limited_links,mirror,objects,trees,shared_tree}.py)
     [ -x "$bin/pip" ] || python3 -m venv "$tools/python"
     "$bin/pip" install -q ruff==0.17.8 mypy==2.5.0
-    "$bin/ruff" check "${folders[@]}" "${peers[@]}" .ci ops/{harness,kubernetes,suites/{mount/run.py,s3,sharing}} client/python
+    "$bin/ruff" check "${folders[@]}" "${peers[@]}" .ci ops/kubernetes tests/{harness,suites/{mount/run.py,s3,sharing}} client/python
     "$bin/mypy" --strict "${peers[@]}"
-    local -x MYPYPATH=ops
-    "$bin/mypy" --strict .ci/runner/main.py ops/harness ops/suites/mount/run.py
+    local -x MYPYPATH=tests
+    "$bin/mypy" --strict .ci/runner/main.py tests/harness tests/suites/mount/run.py
     # One folder at a time, since their modules have the same names.
     for folder in "${folders[@]}"; do "$bin/mypy" --strict "$folder"/*.py; done
     # boto3 has no types.
-    "$bin/mypy" --strict --ignore-missing-imports ops/suites/s3/{browser,checksums,programs,proxy,sdk}.py
+    "$bin/mypy" --strict --ignore-missing-imports tests/suites/s3/{browser,checksums,programs,proxy,sdk}.py
 }
 
 # Checks the alerts, and that Prometheus can read the dashboard's expressions.

@@ -49,12 +49,14 @@ forward! {
     async fn client_loads() -> Result<Option<Vec<ClientLoad>>>;
     async fn apply_policy_to_existing(path: &[u8]) -> Result<u64>;
     async fn backup() -> Result<Backup<'_>>;
+
     async fn admit(name: &str, role: Role) -> Result<(Principal, ClientFile)>;
     async fn admit_with_key(name: &str, role: Role, secret: &Secret) -> Result<(Principal, ClientFile)>;
     async fn members() -> Result<Vec<MemberItem>>;
     async fn history_keepers() -> Result<Vec<ClientNumber>>;
     async fn paths_of_directories(directories: &[FileId]) -> Result<BTreeMap<FileId, Vec<u8>>>;
     async fn remove_member(who: Principal) -> Result<()>;
+
     async fn rotate_authority() -> Result<()>;
     async fn finish_rotation(anyway: bool) -> Result<()>;
     async fn security() -> Result<Security>;
@@ -63,6 +65,7 @@ forward! {
     async fn make_join_token(masters: bool) -> Result<String>;
     async fn renew_now() -> std::result::Result<(), String>;
     async fn trusted_authorities() -> Result<Vec<PublicKey>>;
+
     async fn usage(path: &[u8]) -> Result<Usage>;
     async fn space(path: &[u8]) -> Result<Option<Space>>;
     async fn quotas() -> Result<Vec<QuotaItem>>;
@@ -72,13 +75,16 @@ forward! {
     async fn set_policy(path: &[u8], policy: Policy) -> Result<Policy>;
     async fn set_erasure(path: &[u8], policy: Option<ErasurePolicy>) -> Result<()>;
     async fn erasure(path: &[u8]) -> Result<ErasureReport>;
+
     async fn take_snapshot(path: &[u8], name: &[u8]) -> Result<SnapshotInfo>;
     async fn snapshots() -> Result<Vec<SnapshotInfo>>;
     async fn delete_snapshot(path: &[u8], name: &[u8]) -> Result<()>;
+
     async fn accept_size(is_accepted: bool) -> Result<()>;
     async fn health_report() -> Result<HealthReport>;
     async fn evict(holder: ClientId) -> Result<()>;
     async fn locks() -> Result<Vec<LockItem>>;
+
     async fn status() -> Result<Status>;
     async fn status_of(addr: &str) -> Option<Status>;
     async fn version_of(addr: &str) -> Option<String>;
@@ -90,6 +96,7 @@ forward! {
     async fn remove_master(id: u64) -> Result<()>;
     async fn transfer_leader(id: u64) -> Result<()>;
     async fn change_masters(change: MasterChange, force: bool) -> Result<()>;
+
     async fn probe(store: StoreId) -> Probe;
     async fn repairs() -> Result<(Vec<RepairItem>, u64)>;
     async fn health() -> Result<Health>;
@@ -99,10 +106,12 @@ forward! {
     async fn read_replica(config: &ChunkConfig, store: StoreId, offset: u64, len: u32) -> Result<Vec<bytes::Bytes>>;
     async fn read_strip(config: &ChunkConfig, store: StoreId, offset: u64, len: u32) -> Result<Vec<bytes::Bytes>>;
     async fn condemn(handle: ChunkHandle, epoch: common::Epoch, store: StoreId) -> Result<()>;
+
     async fn s3_keys() -> Result<Vec<S3Key>>;
     async fn add_s3_key(key: NewS3Key) -> Result<ClientNumber>;
     async fn list_s3_keys(known_to: Option<ClientNumber>) -> Result<Vec<S3KeyItem>>;
     async fn gateways() -> Result<Vec<ClientNumber>>;
+
     async fn wait_for_mirrors() -> Result<()>;
     async fn snapshots_of(directory: FileId) -> Result<DirectorySnapshots>;
     async fn manage_snapshots(directory: FileId, change: SnapshotChange) -> Result<()>;
@@ -110,6 +119,7 @@ forward! {
     async fn restore_attributes(path: &[u8], attributes: InodeAttributes) -> Result<()>;
     async fn seal_file(path: &[u8]) -> Result<()>;
     async fn revoke(fence: ClientId) -> Result<()>;
+
     async fn plan_stop(who: Principal, wish: StopAction) -> Result<StopVerdict>;
     async fn planned_stops() -> Result<Vec<StopVerdict>>;
     async fn stores() -> Result<Vec<StoreInfo>>;
@@ -118,6 +128,7 @@ forward! {
     async fn remaining(store: StoreId) -> Result<Remaining>;
     async fn loss(store: StoreId) -> Result<Loss>;
     async fn give_up(store: StoreId) -> Result<()>;
+
     async fn maintain(server: ServerId, time: Duration) -> Result<()>;
     async fn maintained() -> Result<Vec<MaintenanceItem>>;
     async fn drain(server: ServerId, on: bool) -> Result<()>;
@@ -125,6 +136,7 @@ forward! {
     async fn figures(limit: u32) -> Result<Vec<StoreHistory>>;
     async fn scrubs() -> Result<Vec<StoreScrub>>;
     async fn frees_space() -> bool;
+
     async fn set_cold_policy(path: &[u8], policy: Option<ColdPolicy>) -> Result<()>;
     async fn tiers(path: &[u8]) -> Result<TierReport>;
 }
@@ -153,6 +165,7 @@ forward! {
     fn known_page(directory: FileId, after: &[u8], limit: u32) -> Option<(Vec<DirEntry>, bool)>;
     fn known_inodes(directory: FileId) -> Vec<FileId>;
     fn known_stat(inode: FileId) -> Option<CachedStat>;
+
     fn kernel_times(place: Option<NameRef>, inode: Option<FileId>, read_ns: u64) -> KernelTimes;
     fn record_kernel_entry(directory: FileId, name: Option<&[u8]>, inode: FileId, until: Time);
     fn lacks_xattrs(inode: FileId) -> bool;

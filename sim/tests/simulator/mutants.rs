@@ -169,8 +169,8 @@ fn is_about_places(mutant: Mutant) -> bool {
 
 /// Whether another test finds a fault. The first two need a message that is overtaken in a way that random
 /// runs hardly ever reach; scenarios in `chunkserver/core/tests` show them. The third is tried on real
-/// mounts, in `cli/tests/servers`. The simulation of one store finds the next three (`store/`),
-/// `page_files.rs` those of pages, `ops/suites/upgrade` the new format, the tests of lifecycle rules in
+/// mounts, in `tests/servers`. The simulation of one store finds the next three (`store/`),
+/// `page_files.rs` those of pages, `tests/suites/upgrade` the new format, the tests of lifecycle rules in
 /// `master/core` the wrong clock, those of the disk's queue its two faults, those of write-behind in
 /// `client/core` the name without bytes, and the model check the last.
 fn is_found_elsewhere(mutant: Mutant) -> bool {
