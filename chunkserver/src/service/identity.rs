@@ -82,7 +82,12 @@ impl Records {
 
     /// Asks one master, or the leader that it names. A search among several would hide their refusals for as long as
     /// one is silent, and that one may be gone for good.
-    async fn whereabouts(&self, cluster: ClusterId, addr: &str) -> Whereabouts {
+    async fn whereabouts(&self, cluster: ClusterId, addr: &String, configured: &[String]) -> Whereabouts {
+        // The masters that only another directory knows may be those of a stray disk's cluster.
+        if !self.masters.is_empty() && !self.masters.contains(addr) && !configured.contains(addr) {
+            return Whereabouts::Unanswered;
+        }
+
         let credentials = OwnCredential::new(self.intact_credential().cloned()).to_masters;
         let masters = credential::masters(cluster, credentials, vec![addr.into()]);
         let store = self.dir_owner().filter(|owner| owner.has_store_id);
@@ -194,9 +199,9 @@ async fn confirmed_owner(all: &[Records], config: &Config) -> Option<Owner> {
     let addrs = BTreeSet::from_iter(config.masters.iter().chain(all.iter().flat_map(|dir| &dir.masters)));
     let mut reminder = LogThrottle::default();
     loop {
-        let asked = named
-            .iter()
-            .map(|(owner, dir)| join_all(addrs.iter().map(|addr| dir.whereabouts(owner.cluster, addr))));
+        let asked = named.iter().map(|(owner, dir)| {
+            join_all(addrs.iter().map(|addr| dir.whereabouts(owner.cluster, addr, &config.masters)))
+        });
         let answers =
             Vec::from_iter(named.iter().map(|(owner, _)| *owner).zip(sum_up(&join_all(asked).await)));
         if let Some(owner) = choose_owner(&answers, &here) {
