@@ -107,7 +107,7 @@ impl Mount {
         })
     }
 
-    /// Flushes all data and metadata, and returns the delegations. The locks stay, since programs may still write.
+    /// Flushes all data and metadata, and returns delegations and locks to the masters. No change may follow.
     pub async fn shut_down(&self) -> io::Result<()> {
         let sent = self.pending.shut_down().await.map_err(|error| io::Error::from_raw_os_error(error.0));
         // Data may be unwritten, since an unmount does not wait for replies to `release`. Flush all files
@@ -123,6 +123,7 @@ impl Mount {
         let flushed: client::Result<()> = join_all(flush).await.into_iter().collect();
         let flushed = flushed.and(self.client.write_reports().send().await);
         self.saver().send_seals().await;
+        self.locks.end_lease().await;
         sent.and(flushed.map_err(io::Error::other))
     }
 

@@ -237,15 +237,12 @@ impl Worker {
         };
 
         drop(tasks);
-        let ended = if is_unmounted { Ok(()) } else { hand_over::end_requests(&mount, &admission).await };
-        let flushed = mount.shut_down().await;
-        // No write may follow the return of a lock. Locks that are not returned expire, and their writes are fenced.
-        if ended.is_ok() {
-            mount.locks().end_lease().await;
+        if !is_unmounted {
+            // Programs still run. Nothing that they write may follow the last flush, or the return of their locks.
+            mount.locks().write_back_mappings().await;
+            admission.end_changes().await;
         }
-        flushed.and(
-            ended.map_err(|why| io::Error::other(format!("the last writes of programs may be lost: {why}"))),
-        )
+        mount.shut_down().await
     }
 
     /// Ends the process, and leaves the mount to the next worker. Nothing may be dropped: records would leave

@@ -1,4 +1,4 @@
-//! Admission control for FUSE requests. No request starts during a hand-over. A change that an earlier worker
+//! Admission control for FUSE requests. No request starts during a hand-over, and no change once the mount stops. A change that an earlier worker
 //! had started is refused: its outcome is unknown, and it must not be applied twice.
 
 use crate::fuse::metrics::RequestTimer;
@@ -42,6 +42,9 @@ pub struct Admission {
     /// The requests in progress that may invalidate pages. They wait for the kernel's reads and write-backs of
     /// those, so they may never end behind a closed gate.
     overwrites: AtomicUsize,
+    /// The requests in progress that change something.
+    changes: AtomicUsize,
+    refuses_changes: AtomicBool,
     gate: AtomicU8,
     gate_lock: Mutex<()>,
     gate_opened: Condvar,
@@ -50,6 +53,7 @@ pub struct Admission {
 struct InProgressGuard {
     admission: Arc<Admission>,
     is_overwrite: bool,
+    is_change: bool,
 }
 
 impl Drop for InProgressGuard {
@@ -57,6 +61,9 @@ impl Drop for InProgressGuard {
         if self.is_overwrite && self.admission.overwrites.fetch_sub(1, SeqCst) == 1 {
             // The program's next write comes sooner than another task could wake up.
             let _ = self.admission.gate.compare_exchange(OPEN_UNTIL_OVERWRITES_END, CLOSED, SeqCst, SeqCst);
+        }
+        if self.is_change {
+            self.admission.changes.fetch_sub(1, SeqCst);
         }
         self.admission.in_progress.fetch_sub(1, SeqCst);
     }
@@ -70,6 +77,15 @@ pub struct RequestTicket {
 }
 
 impl RequestTicket {
+    /// Call this once for a request that changes something. Returns `false` if it must be refused.
+    pub fn begin_change(&mut self) -> bool {
+        let Some(guard) = &mut self.in_progress else { return true };
+        // `end_changes` accesses the counter and the flag in the opposite order.
+        guard.is_change = true;
+        guard.admission.changes.fetch_add(1, SeqCst);
+        !guard.admission.refuses_changes.load(SeqCst)
+    }
+
     pub fn count_as_overwrite(&mut self) {
         if let Some(guard) = self.in_progress.as_mut().filter(|guard| !guard.is_overwrite) {
             guard.is_overwrite = true;
@@ -97,6 +113,8 @@ impl Admission {
             refuses_resent: AtomicBool::new(false),
             in_progress: AtomicUsize::new(0),
             overwrites: AtomicUsize::new(0),
+            changes: AtomicUsize::new(0),
+            refuses_changes: AtomicBool::new(false),
             gate: AtomicU8::new(OPEN),
             gate_lock: Mutex::default(),
             gate_opened: Condvar::new(),
@@ -145,12 +163,21 @@ impl Admission {
             // `close_gate` accesses the counter and the flag in the opposite order, so at least one thread
             // sees the other's write.
             self.in_progress.fetch_add(1, SeqCst);
-            let in_progress = InProgressGuard { admission: self.clone(), is_overwrite: false };
+            let in_progress =
+                InProgressGuard { admission: self.clone(), is_overwrite: false, is_change: false };
             if !self.is_closed() {
                 return in_progress;
             }
             drop(in_progress);
             self.gate_opened.wait_while(&mut self.gate_lock.lock(), |()| self.is_closed());
+        }
+    }
+
+    /// Refuses all further changes, and waits for those in progress. Reads go on, since a change may need a page.
+    pub async fn end_changes(&self) {
+        self.refuses_changes.store(true, SeqCst);
+        while self.changes.load(SeqCst) > 0 {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -230,6 +257,19 @@ mod tests {
         }
         assert!(admission.is_closed());
         assert!(closing.await.is_some());
+    }
+
+    #[tokio::test]
+    async fn a_stop_waits_for_changes_and_not_for_reads() {
+        let admission = Admission::new(Journal::empty());
+        let [_read, mut write, mut late] =
+            [2, 4, 6].map(|id| admit(&admission, id, false, ReplayPolicy::Safe).ok().unwrap());
+        assert!(write.begin_change());
+        let mut ending = Box::pin(admission.end_changes());
+        assert!(futures::poll!(&mut ending).is_pending());
+        assert!(!late.begin_change());
+        drop((write, late));
+        ending.await;
     }
 
     #[tokio::test]

@@ -94,10 +94,15 @@ impl Dispatcher {
         if is_resent && matches!(op, Op::Open | Op::Create) {
             (0..=libc::O_ACCMODE).for_each(|mode| self.mount.close_unsent_handle(new_handle(id, mode)));
         }
-        let Ok(ticket) = admitted else {
+        let Ok(mut ticket) = admitted else {
             reply.fail(Errno::EIO);
             return None;
         };
+
+        if matches!(effect_of(op), Effect::Change) && !ticket.begin_change() {
+            reply.fail(Errno::EIO);
+            return None;
+        }
 
         let caller_kind = self.callers.kind_of(caller);
         if nfs::must_refuse(&self.settings, caller_kind, op) {

@@ -47,17 +47,6 @@ pub async fn quiesce<'a>(mount: &Arc<Mount>, admission: &'a Admission) -> Result
     })
 }
 
-/// Saves what programs have written, and admits no request ever again.
-///
-/// # Errors
-/// The servers do not take the data, or requests do not end. Programs can then still write.
-pub async fn end_requests(mount: &Arc<Mount>, admission: &Admission) -> Result<(), String> {
-    mount.locks().write_back_mappings().await;
-    // Unlike a hand-over, this waits for servers as long as any call does.
-    save_in_task(mount).await?;
-    quiesce(mount, admission).await.map(std::mem::forget)
-}
-
 async fn try_quiesce<'a>(
     mount: &Arc<Mount>,
     admission: &'a Admission,
