@@ -1,14 +1,19 @@
 //! Writes a small file atomically: after a crash, its name has the old content or all of the new one.
+//!
+//! The crate `tempfile` makes paths absolute, which fails below a directory that the user cannot search.
 
-use std::fs::{File, Permissions};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use tempfile::{Builder, NamedTempFile};
 
 /// A file under a temporary name, beside the path that it will get. Dropping it deletes it.
 pub struct StagedFile {
-    temporary: NamedTempFile,
+    file: File,
+    /// `None` once it is renamed.
+    temporary: Option<PathBuf>,
     path: PathBuf,
 }
 
@@ -19,46 +24,58 @@ impl StagedFile {
 
     /// Begins under a random name, in a directory that other programs may use, too.
     pub fn begin(path: &Path, mode: u32) -> io::Result<StagedFile> {
-        StagedFile::begin_with(Builder::new().prefix(".cairn-"), path, mode)
+        let name = format!(".cairn-{:016x}", rand::random::<u64>());
+        StagedFile::begin_at(directory_of(path).join(name), path, mode)
     }
 
     /// Begins under `PATH.tmp`, in a server's own directory, so that crashes leave at most one file.
     pub fn begin_as_only_writer(path: &Path, mode: u32) -> io::Result<StagedFile> {
         let temporary = path.with_added_extension("tmp");
         // A file left by an earlier attempt may have the wrong mode.
-        match std::fs::remove_file(&temporary) {
+        match fs::remove_file(&temporary) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let name = temporary.file_name().ok_or(io::ErrorKind::InvalidFilename)?;
-        StagedFile::begin_with(Builder::new().prefix(name).rand_bytes(0), path, mode)
+        StagedFile::begin_at(temporary, path, mode)
     }
 
-    fn begin_with(names: &mut Builder, path: &Path, mode: u32) -> io::Result<StagedFile> {
-        let temporary = names.permissions(Permissions::from_mode(mode)).tempfile_in(directory_of(path))?;
-        Ok(StagedFile { temporary, path: path.into() })
+    fn begin_at(temporary: PathBuf, path: &Path, mode: u32) -> io::Result<StagedFile> {
+        let file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
+        Ok(StagedFile { file, temporary: Some(temporary), path: path.into() })
     }
 
     /// The open file, to set its owner or mode.
     pub fn file(&self) -> &File {
-        self.temporary.as_file()
+        &self.file
     }
 
     /// Writes the content, and durably replaces or creates the file.
     pub fn replace(self, content: &[u8]) -> io::Result<()> {
-        self.publish(content, |temporary, path| Ok(temporary.persist(path)?))
+        self.publish(content, |from, to| fs::rename(from, to))
     }
 
     /// Like `replace`, but fails if the name exists.
     pub fn create_new(self, content: &[u8]) -> io::Result<()> {
-        self.publish(content, |temporary, path| Ok(temporary.persist_noclobber(path)?))
+        self.publish(content, |from, to| match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+            // NFS lacks this flag.
+            Err(Errno::INVAL | Errno::NOSYS) => fs::hard_link(from, to).and_then(|()| fs::remove_file(from)),
+            renamed => Ok(renamed?),
+        })
     }
 
-    fn publish(self, content: &[u8], rename: fn(NamedTempFile, &Path) -> io::Result<File>) -> io::Result<()> {
-        self.file().write_all(content)?;
-        self.file().sync_all()?;
-        rename(self.temporary, &self.path)?;
+    fn publish(mut self, content: &[u8], rename: fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
+        self.file.write_all(content)?;
+        self.file.sync_all()?;
+        rename(self.temporary.as_ref().expect("a file is published once"), &self.path)?;
+        self.temporary = None;
         File::open(directory_of(&self.path))?.sync_all()
+    }
+}
+
+impl Drop for StagedFile {
+    fn drop(&mut self) {
+        // The caller reports the error that has led here.
+        let _ = self.temporary.as_ref().map(fs::remove_file);
     }
 }
 
