@@ -1,5 +1,6 @@
-//! Admission control for FUSE requests. No request starts during a hand-over, and no change once the mount stops. A change that an earlier worker
-//! had started is refused: its outcome is unknown, and it must not be applied twice.
+//! Admission control for FUSE requests. No request starts during a hand-over, and a mount that stops refuses new
+//! changes. A change that an earlier worker had started is refused, too: its outcome is unknown, and it must not
+//! be applied twice.
 
 use crate::fuse::metrics::RequestTimer;
 use crate::journal::{InheritedRecords, Journal, Record, RecordKind};

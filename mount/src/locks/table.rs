@@ -391,7 +391,7 @@ impl LockTable {
         self.state().lease = Some(Lease::begin(&self.journal, holder, requested_at));
     }
 
-    /// All that has locks or a claim.
+    /// The files in which this mount has locks or a claim.
     pub(super) fn targets(&self) -> Vec<Lockable> {
         self.state().files.keys().copied().collect()
     }
