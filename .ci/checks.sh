@@ -4,6 +4,9 @@
 export RUST_BACKTRACE=0 CAIRN_NO_SKIPS=1 CAIRN=$PWD/target/debug/cairn CAIRN_CSI=$PWD/target/csi/debug/cairn-csi
 # Nothing is built a second time here.
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
+# Checks run side by side, so they need no further threads to keep the cores busy.
+RUST_TEST_THREADS=$(nproc)
+export RUST_TEST_THREADS
 # Huge pages for the compiler's allocator. In a virtual machine, they save about a tenth of its time.
 export MALLOC_CONF=thp:always,metadata_thp:always
 # The directory outlives this checkout, and some tools record their path.
@@ -69,7 +72,7 @@ build_last_release() {
     mkdir -p $source/target
     git -c safe.directory="$PWD" archive "$last_release" | tar --extract --touch --directory $source
     cp --archive target/debug $source/target
-    cp .ci/{profile.toml,rustc} $source/.ci
+    cp .ci/profile.toml $source/.ci
     (cd $source && cargo build --locked --config .ci/profile.toml --config=profile.dev.package.{chunkserver-core,common-net,master,master-core,sim}.opt-level=0 \
         --bin cairn --example released-17fd450)
     $source/target/debug/cairn --version | grep "+$last_release$"

@@ -137,3 +137,20 @@ pub fn shrink(plan: &Plan) -> Plan {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::world::scenarios::scenarios;
+
+    #[test]
+    fn a_cluster_with_random_failures_keeps_its_guarantees_and_repairs_its_chunks() {
+        let (name, options) =
+            scenarios().into_iter().find(|(name, _)| *name == "varied").expect("it is listed");
+        let check = |seed| match run(&Plan::new(name, options.clone(), seed)) {
+            Ok(stats) => stats.repairs,
+            Err(failure) => panic!("seed {seed}: {}", failure.message),
+        };
+        assert!((0..8).map(check).sum::<u64>() > 0);
+    }
+}

@@ -1,4 +1,4 @@
-//! All tests of the simulator, in one program so that they are built only once. `cargo test --test simulator
+//! All tests of the simulator, in one program so that they are built only once. `cargo simulate
 //! world::` runs one module. Mutants and captured panics are thread-local, so the tests can share a process.
 
 mod client_limit;

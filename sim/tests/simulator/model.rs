@@ -1,6 +1,6 @@
 //! Checks all states of the stores' core within small bounds: one chunk with three replicas, appends, a crash
 //! of any replica at any moment, the takeovers and repairs that follow, and moves of replicas. The larger
-//! bounds take minutes: `cargo test --test simulator model:: -- --ignored --nocapture`.
+//! bounds take minutes: `cargo simulate model:: -- --ignored --nocapture`.
 
 use sim::model::{Bounds, check};
 

@@ -1,5 +1,5 @@
 //! Checks that the simulator finds each deliberate fault (`common::Mutant`) within a bounded number of runs.
-//! `cargo test --test simulator mutants:: -- --ignored --nocapture` prints how many runs it took.
+//! `cargo simulate mutants:: -- --ignored --nocapture` prints how many runs it took.
 //! `MUTANT=name` tries only one fault, `SCENARIO=name` only one scenario, and `RUNS=n` sets the number of
 //! runs. `SAVE=file` writes a reduced plan that finds the fault.
 #![cfg(debug_assertions)]

@@ -8,6 +8,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn bad_configurations_and_directories_are_refused_with_a_sentence() {
     let dir = TempDir::new().unwrap();
     let run = |verb: &str, text: &str| {
@@ -54,6 +55,7 @@ fn bad_configurations_and_directories_are_refused_with_a_sentence() {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn two_servers_cannot_share_a_directory() {
     let c = TestCluster::start(1, 3);
     let out = Command::new(cairn())

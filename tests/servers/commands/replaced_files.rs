@@ -4,6 +4,7 @@ use crate::support::test_cluster::TestCluster;
 use std::os::unix::fs::PermissionsExt;
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn a_replaced_file_can_be_restored_under_another_name() {
     let c = TestCluster::start(1, 1);
     c.ok(&["admin", "policy", "/", "--replication", "1"]);
@@ -45,6 +46,7 @@ fn delete(c: &TestCluster, paths: &[&str]) {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn everything_that_stood_at_a_path_comes_back() {
     let c = TestCluster::start(1, 1);
     c.ok(&["admin", "policy", "/", "--replication", "1"]);

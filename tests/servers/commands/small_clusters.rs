@@ -17,6 +17,7 @@ impl Drop for Stop<'_> {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn a_cluster_that_is_small_on_purpose_is_healthy_and_looked_after() {
     let _permit = Permit::take();
     let home = TempDir::new().unwrap();

@@ -16,6 +16,7 @@ use std::time::Duration;
 const MIB: u64 = 1 << 20;
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn copies_leave_alone_what_they_do_not_have_to_change() {
     let c = TestCluster::smallest();
     let (_dir, dir) = scratch();

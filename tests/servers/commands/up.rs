@@ -11,6 +11,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn down_finds_a_cluster_by_the_same_names_as_other_commands() {
     let _permit = Permit::take();
     let dir = TempDir::new().unwrap();

@@ -9,8 +9,8 @@ use crate::support::wait::{ensure, within};
 use common::metrics::{STORE_CHUNKS, STORE_STAGED, STORE_USED};
 use ops::erasure;
 
-#[test]
-fn coded_files_are_changed_copied_and_deleted_like_others() {
+/// Returns the cluster, whose files are all deleted.
+fn change_copy_and_delete() -> TestCluster {
     let c = TestCluster::start_by(&cairn(), erasure::spec(1));
     let client = &c.client;
     let data = seeded(3 * MIB + 777, 2);
@@ -73,6 +73,18 @@ fn coded_files_are_changed_copied_and_deleted_like_others() {
         }
         client.empty_trash().await.unwrap();
     });
+    c
+}
+
+#[test]
+fn coded_files_are_changed_copied_and_deleted_like_others() {
+    change_copy_and_delete();
+}
+
+#[test]
+#[ignore = "second tier: deleted files keep their space for 20 s"]
+fn changed_coded_files_leave_nothing_on_the_stores() {
+    let c = change_copy_and_delete();
     // The large overwrite has left its data on the stores that refused it, which keep that for `STAGED_MS`.
     within(HANG, || {
         let [chunks, used, staged] = [STORE_CHUNKS, STORE_USED, STORE_STAGED]

@@ -131,6 +131,7 @@ fn truncate(path: &Path, length: u64) {
 /// The kernel looks a name up again only once per call. An open must not fail because the name changes all
 /// the time.
 #[test]
+#[ignore = "second tier: it takes long"]
 fn a_name_that_changes_all_the_time_is_always_opened() {
     if !require(&[Need::Fuse]) {
         return;

@@ -26,6 +26,7 @@ fn shown(file: &File) -> (u64, [(i64, i64); 2]) {
 
 /// `tar`, editors and `make` compare times from before and after they read a file.
 #[test]
+#[ignore = "second tier: it takes long"]
 fn the_times_of_a_file_are_final_when_it_is_closed() {
     if !require(&[Need::Fuse]) {
         return;
@@ -234,6 +235,7 @@ fn programs_on_two_machines_work_in_turns() {
 
 /// Two programs on each of two machines take jobs by renaming them. Each job must be taken once.
 #[test]
+#[ignore = "second tier: it takes long"]
 fn a_job_that_is_taken_by_a_rename_is_taken_once() {
     if !require(&[Need::Fuse]) {
         return;

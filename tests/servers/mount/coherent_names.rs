@@ -58,6 +58,7 @@ fn a_path_leads_through_the_directories_that_have_these_names_now() {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn a_path_leads_through_the_directories_that_have_these_names_now_with_write_behind() {
     follow_paths(&["--write-behind"]);
 }
@@ -214,6 +215,7 @@ fn what_is_appended_after_a_rotation_is_in_the_new_log() {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn a_snapshot_that_was_deleted_and_taken_again_can_be_read_at_once() {
     if !require(&[Need::Fuse]) {
         return;

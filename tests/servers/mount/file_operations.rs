@@ -291,6 +291,7 @@ fn the_next_sync_reports_the_error_of_an_accepted_write() {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn two_mounts_agree_on_closed_files_and_new_names() {
     if !require(&[Need::Fuse]) {
         return;
@@ -521,6 +522,7 @@ fn listings_have_current_attributes() {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn a_reader_sees_everything_that_was_written_before() {
     if !require(&[Need::Fuse]) {
         return;

@@ -11,6 +11,7 @@ const LENGTH: u64 = 400_000_000;
 
 /// Programs that copy sparse files ask where the data is, and leave out the rest.
 #[test]
+#[ignore = "second tier: it takes long"]
 fn a_copy_contains_what_was_written_to_a_hole_through_a_mapping() {
     if !require(&[Need::Fuse]) {
         return;

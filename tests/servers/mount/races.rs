@@ -20,6 +20,7 @@ fn locks_and_changes_of_attributes_leave_what_was_written_through_a_mapping() {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn a_mapping_leaves_what_others_write_to_the_same_page() {
     race("map_beside_writes", rounds(6).max(3), &[]);
     race("map_beside_writes", rounds(6).max(3), &["--strict"]);
@@ -41,6 +42,7 @@ fn many_asynchronous_writes_end_while_their_page_is_changed() {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn a_late_chmod_of_a_new_file_leaves_what_was_written_through_a_mapping() {
     race("set_mode_late", 1, &[]);
 }

@@ -21,6 +21,7 @@ fn appender(path: &Path) -> File {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn a_log_that_is_opened_for_each_line_has_two_chunks() {
     if !require(&[Need::Fuse]) {
         return;
@@ -170,6 +171,7 @@ fn a_mount_that_does_not_check_what_it_has_read_ahead_is_found() {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn all_mounts_agree_on_what_a_mount_has_overwritten_before_it_died() {
     if !require(&[Need::Fuse]) {
         return;

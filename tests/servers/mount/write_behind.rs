@@ -120,6 +120,7 @@ fn commands_snapshots_and_removals_include_the_latest_changes() {
 
 /// Programs lock, close and write new files before the masters know these files.
 #[test]
+#[ignore = "second tier: it takes long"]
 fn new_files_can_be_locked_closed_twice_and_written_after_empty_ones() {
     if !require(&[Need::Fuse]) {
         return;

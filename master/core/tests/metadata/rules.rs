@@ -25,8 +25,18 @@ const RELEASED: [u16; 7] = [1, 2, 7, 9, 13, 14, 15];
 const RECORD: &str = "cargo test --test metadata record_the_latest_version -- --ignored";
 
 #[test]
-fn recorded_entries_of_released_versions_have_their_effect() {
-    let faults: Vec<String> = RELEASED.into_iter().flat_map(differences).collect();
+fn recorded_entries_of_the_last_release_have_their_effect() {
+    assert_same_effect(&RELEASED[RELEASED.len() - 1..]);
+}
+
+#[test]
+#[ignore = "second tier: it takes long"]
+fn recorded_entries_of_earlier_releases_have_their_effect() {
+    assert_same_effect(&RELEASED[..RELEASED.len() - 1]);
+}
+
+fn assert_same_effect(released: &[u16]) {
+    let faults: Vec<String> = released.iter().copied().flat_map(differences).collect();
     assert!(
         faults.is_empty(),
         "{}\n\nMasters with this build and with a released one would reach different states. Keep the old behaviour, and \

@@ -102,7 +102,8 @@ proptest! {
     /// Compares with a model that stores the owner of each byte. Each byte must be where it was written last,
     /// and each block is freed exactly when nothing refers to it.
     #[test]
-    fn bytes_are_where_they_were_put(writes in prop::collection::vec((0u32..40_000, 1u32..20_000), 1..40)) {
+    #[ignore = "second tier: it takes long"]
+fn bytes_are_where_they_were_put(writes in prop::collection::vec((0u32..40_000, 1u32..20_000), 1..40)) {
         let mut extents = Extents::default();
         let mut owner: BTreeMap<u32, (u32, u32)> = BTreeMap::new();
         let mut refs: BTreeMap<u32, i64> = BTreeMap::new();
