@@ -139,7 +139,8 @@ async fn connection(
     let named = first.header.request;
     let is_direct = sock.is_unproxied(named);
     let number = if is_direct { named } else { 0 };
-    let greeting = wire::frame(shard.cluster, number, 0, &HelloOk { cluster: shard.cluster, version }, 0);
+    let store = shard.id.get().0.into();
+    let greeting = wire::frame(shard.cluster, number, store, &HelloOk { cluster: shard.cluster, version }, 0);
     if is_direct {
         // The queue is empty, so no other task sends.
         if sock.send_all(vec![greeting.into()]).await.is_err() {

@@ -223,6 +223,10 @@ async fn dial(shard: &Rc<Shard>, to: StoreId) -> Option<Sock> {
         tracing::debug!(?refusal, %to, %addr, "a store refuses the connection");
         return None;
     }
+    if ![0, to.0.into()].contains(&first.header.epoch) {
+        tracing::debug!(%to, %addr, "another store has this address now");
+        return None;
+    }
     let is_direct = process != 0 && first.header.request == process;
     (!is_direct || (reader.is_empty() && sock.drop_tls())).then_some(sock)
 }

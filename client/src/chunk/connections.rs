@@ -12,7 +12,7 @@ use client_core::reachability::{Reach, Reachability};
 use common::round_trip::RoundTrip;
 use common::wire::StoreInfo;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
-use common::{ChunkHandle, ClusterId, Code, ServerId, StoreId};
+use common::{ChunkHandle, ClusterId, Code, StoreId};
 use common_net::{Conn, Distances, Expected, Introduction, NetError};
 use extra::ExtraConns;
 use std::collections::HashMap;
@@ -52,8 +52,9 @@ type ConnSlot = Arc<tokio::sync::Mutex<Option<Conn>>>;
 struct KnownStore {
     addr: String,
     rack: String,
-    /// The chunkserver whose certificate is expected at the address.
-    server: ServerId,
+    /// Who must answer at the address. Another disk of the same server can get the port, and would answer a read
+    /// of a strip with its own strip.
+    expected: Expected,
     is_suspected_by_masters: bool,
 }
 
@@ -82,7 +83,7 @@ pub(crate) struct StoreConns {
     extra: ExtraConns,
     links: Arc<Mutex<HashMap<StoreId, Link>>>,
     outages: Mutex<Outages>,
-    /// When the masters were last asked for the address of a store whose connection had broken.
+    /// When the masters were last asked for the address of a store that may have moved.
     address_lookups: Mutex<HashMap<StoreId, Instant>>,
     introduction: Introduction,
     certificate: Arc<Certificate>,
@@ -108,8 +109,7 @@ fn is_silent_for(conn: &Conn, limit: Duration) -> bool {
 /// Sends a `Stat` with a payload, which every store reads to its end and refuses, without its disk or other
 /// servers. The connection is a new one, so that the probe neither waits behind requests nor stalls them.
 async fn probe(store: &KnownStore, who: &Introduction, distances: &Distances) -> Result<(), NetError> {
-    let expected = Expected::Server(store.server);
-    let conn = Conn::dial_measuring(&store.addr, who, expected, PROBE_TIMEOUT, distances).await?;
+    let conn = Conn::dial_measuring(&store.addr, who, store.expected, PROBE_TIMEOUT, distances).await?;
     let request = ClientChunk::Stat { handle: ChunkHandle::HOLE };
     let payload = vec![Bytes::from(vec![0_u8; PROBE_BYTES])];
     conn.call::<_, ClientChunkReply>(&request, 0, payload, PROBE_TIMEOUT).await.map(drop)
@@ -150,7 +150,7 @@ impl StoreConns {
         let known = |s: &StoreInfo| KnownStore {
             addr: s.addr.to_string(),
             rack: s.rack.clone(),
-            server: s.server,
+            expected: Expected::Store(s.server, s.store),
             is_suspected_by_masters: s.doubted,
         };
         let table: HashMap<_, _> = stores.iter().map(|s| (s.store, known(s))).collect();
@@ -276,9 +276,11 @@ impl StoreConns {
 
     /// Whether to refresh a store's address: its connection broke, and there was no recent refresh.
     pub fn may_have_moved(&self, store: StoreId, class: ConnClass) -> bool {
-        if self.peek(store, class, Conn::is_closed) != Some(true) {
-            return false;
-        }
+        self.peek(store, class, Conn::is_closed) == Some(true) && self.begin_address_lookup(store)
+    }
+
+    /// Whether the masters may be asked for a store's address now, which then counts as done.
+    pub fn begin_address_lookup(&self, store: StoreId) -> bool {
         let mut looked_up = self.address_lookups.lock().expect("never poisoned");
         let is_due = looked_up.get(&store).is_none_or(|at| at.elapsed() >= ADDRESS_LOOKUP_INTERVAL);
         if is_due {
@@ -321,7 +323,7 @@ impl StoreConns {
         let slot = self.slots.lock().expect("never poisoned").entry((store, class)).or_default().clone();
         let mut conn = slot.lock().await;
         let known = self.stores.lock().expect("never poisoned").get(&store).cloned();
-        let Some(KnownStore { addr, server, .. }) = known else {
+        let Some(KnownStore { addr, expected, .. }) = known else {
             return Err(NetError::Refused { addr: store.to_string(), refusal: Code::NoSuchStore.into() });
         };
 
@@ -340,7 +342,7 @@ impl StoreConns {
             return Err(NetError::Timeout { addr, ms });
         }
 
-        let dialled = self.dial(cluster, &addr, server).await;
+        let dialled = self.dial(cluster, &addr, expected).await;
         let answers_again = conn.as_ref().filter(|conn| self.is_usable(conn, &addr));
         if let (Err(NetError::Timeout { .. }), Some(conn)) = (&dialled, answers_again) {
             // The old connection works again, so the link was only congested.
@@ -383,10 +385,9 @@ impl StoreConns {
 
     /// Connects to a server. A client that asks the masters nothing learns here that the cluster has begun to
     /// require certificates, and looks for one.
-    async fn dial(&self, cluster: ClusterId, addr: &str, server: ServerId) -> Result<Conn, NetError> {
+    async fn dial(&self, cluster: ClusterId, addr: &str, expected: Expected) -> Result<Conn, NetError> {
         let who = Introduction { cluster, ..self.introduction.clone() };
-        let dial =
-            || Conn::dial_measuring(addr, &who, Expected::Server(server), CONNECT_TIMEOUT, &self.distances);
+        let dial = || Conn::dial_measuring(addr, &who, expected, CONNECT_TIMEOUT, &self.distances);
         let had_certificate = self.certificate.exists();
         let dialled = dial().await;
         if had_certificate || !matches!(dialled, Err(NetError::Refused { .. })) {
@@ -416,7 +417,7 @@ impl StoreConns {
     /// `None` selects exponential backoff.
     fn reconnect_in_background(&self, cluster: ClusterId, store: StoreId, pause: Option<Duration>) {
         let known = self.stores.lock().expect("never poisoned").get(&store).cloned();
-        let Some(KnownStore { addr, server, .. }) = known else { return };
+        let Some(KnownStore { addr, expected, .. }) = known else { return };
         match self.links().get_mut(&store).and_then(|link| link.unresponsive.as_mut()) {
             Some(silence)
                 if !silence.is_reconnecting
@@ -440,9 +441,7 @@ impl StoreConns {
             .clone();
 
         common_net::task::spawn(async move {
-            let dialled =
-                Conn::dial_measuring(&addr, &who, Expected::Server(server), CONNECT_TIMEOUT, &distances)
-                    .await;
+            let dialled = Conn::dial_measuring(&addr, &who, expected, CONNECT_TIMEOUT, &distances).await;
             let answers = dialled.is_ok();
             if let Ok(conn) = dialled {
                 *slot.lock().await = Some(conn);
@@ -496,7 +495,7 @@ mod tests {
     }
 
     fn store_at(addr: SocketAddr) -> [StoreInfo; 1] {
-        let server = ServerId(1);
+        let server = common::ServerId(1);
         let rack = "r".to_owned();
         let up = true;
         let capacity = 1 << 40;

@@ -74,7 +74,7 @@ impl ChunkIo {
         silent: bool,
         deadline: Instant,
     ) -> Result<bool> {
-        let ChunkConfig { handle, primary: before, .. } = *config;
+        let ChunkConfig { handle, epoch, primary: before, .. } = *config;
         let mut removed = config.members.clone();
         let request = if silent {
             MasterRequest::PrimarySilent { handle, epoch: config.epoch }
@@ -99,10 +99,12 @@ impl ChunkIo {
         let is_frozen = answer.is_none();
 
         removed.retain(|store| !config.members.contains(store) && self.windows.has_pushes(*store));
+        // If a store refuses what the masters confirm, another one may have its address, with no broken connection.
+        let is_confirmed = !is_frozen && (config.handle, config.epoch) == (handle, epoch);
         if config.members.iter().any(|m| self.conns.rack(*m).is_none()) || silent {
             self.refresh_addresses().await?;
-        } else if !removed.is_empty() {
-            // The table says whether waiting pushes should bypass the store. The call can do without that.
+        } else if !removed.is_empty() || is_confirmed && self.conns.begin_address_lookup(before) {
+            // The table also says whether waiting pushes should bypass a removed store. The call can do without it.
             self.masters.within(ADDRESS_LOOKUP_TIMEOUT, self.refresh_addresses()).await;
         }
         for store in removed.into_iter().filter(|store| self.conns.on_removed(*store)) {

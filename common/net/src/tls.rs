@@ -8,7 +8,7 @@ pub(crate) mod records;
 
 use crate::Credential;
 use crate::credentials::credential::member_of;
-use common::{ClusterId, PeerIdentity, Principal, PublicKey, ServerId};
+use common::{ClusterId, PeerIdentity, Principal, PublicKey, ServerId, StoreId};
 use records::{Opener, RECORD_OVERHEAD_BYTES, Sealer};
 use rustls::client::UnbufferedClientConnection;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -36,6 +36,8 @@ pub enum Expected {
     /// The master with this number.
     ThisMaster(u64),
     Server(ServerId),
+    /// A store of this server. Its certificate names only the server, and its greeting the store.
+    Store(ServerId, StoreId),
 }
 
 /// Why a TLS operation failed.
@@ -83,7 +85,7 @@ impl Tls {
         let name = match expected {
             Expected::Master => Principal::any_master(with.cluster()),
             Expected::ThisMaster(id) => Principal::Master(id).name(with.cluster()),
-            Expected::Server(id) => Principal::Server(id).name(with.cluster()),
+            Expected::Server(id) | Expected::Store(id, _) => Principal::Server(id).name(with.cluster()),
         };
         let name = ServerName::try_from(name).map_err(|error| TlsError::Broken(error.to_string()))?;
         let conn = UnbufferedClientConnection::new(with.client_config.clone(), name).map_err(map_error)?;

@@ -1,14 +1,19 @@
 //! Clients of the library that meet a stopped server, are refused, or give up halfway.
 
+use crate::support::cairn;
 use crate::support::files::seeded;
 use crate::support::test_cluster::TestCluster;
-use client::{Client, Config};
+use crate::support::wait::until;
+use client::{Client, Config, Policy};
 use common::limits::SESSION_MS;
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::frame::{HEADER_BYTES, Header, Kind};
-use common::wire::{self, Caller, Hello};
+use common::wire::{self, Caller, Hello, StoreInfo};
 use common::{ClientId, ClusterId, Code, RequestId};
-use common_net::{Introduction, Masters, Wait};
+use common_net::{Conn, Expected, Introduction, Masters, NetError, Wait};
+use ops::cluster::Spec;
+use ops::erasure::chunks;
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -224,4 +229,68 @@ fn a_truncation_of_many_chunks_waits_only_once_for_a_dead_primary() {
     let impatient = c.runtime.block_on(made).unwrap();
     c.cluster.kill("cs1").unwrap();
     c.runtime.block_on(impatient.truncate(b"/d/f", 0)).unwrap();
+}
+
+/// The certificate at an address names only the server, which is still the same.
+#[test]
+fn a_client_finds_a_store_whose_port_now_belongs_to_another_disk_of_its_server() {
+    let spec = Spec::small(1, 1);
+    let mut c = TestCluster::start_prepared(&cairn(), spec, |cluster| {
+        std::fs::create_dir(cluster.dir().join("cs1/data2")).unwrap();
+        cluster.configure("cs1", "data", r#"["data", "data2"]"#).unwrap();
+        cluster.configure("cs1", "port", "7100").unwrap();
+    });
+    let stores = |c: &TestCluster| c.runtime.block_on(c.client.admin().stores()).unwrap();
+    until("the second disk is not up", || stores(&c).iter().filter(|store| store.up).count() == 2);
+    let before = stores(&c);
+
+    let config = Config { reads_here: false, ..c.cluster.client_config().unwrap() };
+    let mut files = BTreeMap::new();
+    let client = c.runtime.block_on(async {
+        c.client
+            .admin()
+            .set_policy(b"/", Policy { replication: Some(1), ..Policy::default() })
+            .await
+            .unwrap();
+        for path in (0..64).map(|number| format!("/{number}")) {
+            c.client.create_with(path.as_bytes(), b"old").await.unwrap();
+            files.insert(chunks(&c.client, path.as_bytes()).await.unwrap()[0].primary, path);
+        }
+        // This client learns both addresses, and connects to only one.
+        let client = Client::connect(config).await.unwrap();
+        client.write_at(files[&before[0].store].as_bytes(), 0, b"new").await.unwrap();
+        client
+    });
+
+    c.cluster.stop_server("cs1").unwrap();
+    c.cluster.configure("cs1", "data", r#"["data2", "data"]"#).unwrap();
+    c.cluster.start("cs1").unwrap();
+    until("the ports are not swapped", || {
+        stores(&c).iter().zip(before.iter().rev()).all(|(now, other)| now.up && now.addr == other.addr)
+    });
+    // A store would answer a read of a strip with its own strip, so no request may reach the wrong one.
+    let credentials = c.cluster.client_config().unwrap().credentials;
+    let who = Introduction {
+        caller: Caller::Client,
+        cluster: ClusterId(0),
+        credentials,
+        snapshot: Default::default(),
+    };
+    let dial = |store: &StoreInfo| {
+        let addr = before[1].addr.to_string();
+        c.runtime.block_on(Conn::dial_as(
+            &addr,
+            &who,
+            Expected::Store(store.server, store.store),
+            crate::HANG,
+        ))
+    };
+    assert!(dial(&before[0]).is_ok());
+    assert!(
+        matches!(dial(&before[1]), Err(NetError::Refused { refusal, .. }) if refusal.code == Code::NoSuchStore)
+    );
+
+    let path = &files[&before[1].store];
+    c.runtime.block_on(client.write_at(path.as_bytes(), 0, b"new")).unwrap();
+    assert_eq!(c.runtime.block_on(client.read(path)).unwrap(), b"new");
 }

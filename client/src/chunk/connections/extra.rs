@@ -157,7 +157,7 @@ async fn keep_group(owner: Weak<StoreConns>, cluster: ClusterId, store: StoreId)
         let missing = conns.prune_group(store, known.as_ref().map(|known| known.addr.as_str()));
         let Some((known, missing)) = known.zip(missing) else { return };
 
-        let dials: Vec<_> = (0..missing).map(|_| conns.dial(cluster, &known.addr, known.server)).collect();
+        let dials: Vec<_> = (0..missing).map(|_| conns.dial(cluster, &known.addr, known.expected)).collect();
         for dialled in join_all(dials).await {
             conns.add_to_group(store, dialled);
         }

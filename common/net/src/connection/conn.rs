@@ -221,7 +221,8 @@ impl Conn {
         credential: Option<Arc<Credential>>,
         distance: Option<SharedRtt>,
     ) -> Conn {
-        let EstablishedConn { read, write, last_received, cluster, identity, is_local: is_near } = dialled;
+        let EstablishedConn { read, write, last_received, cluster, identity, is_local: is_near, .. } =
+            dialled;
         let shared = Arc::new(ConnState {
             addr: addr.into(),
             cluster,

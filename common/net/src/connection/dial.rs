@@ -8,7 +8,7 @@ use crate::connection::stream::{self, ReadHalf, WriteHalf};
 use crate::{Credential, Credentials, Expected, NetError, Progress, ReadFrame, Tls, TlsError, read_frame};
 use common::wire::frame::{Kind, MAGIC};
 use common::wire::{self, Caller, Hello, HelloOk};
-use common::{ClusterId, Code, PeerIdentity, Refusal};
+use common::{ClusterId, Code, PeerIdentity, Refusal, StoreId};
 use socket2::SockRef;
 use std::io;
 use std::net::TcpStream;
@@ -46,6 +46,8 @@ pub(crate) struct EstablishedConn {
     pub identity: PeerIdentity,
     /// Whether the connection is an unencrypted unix socket.
     pub is_local: bool,
+    /// The store that the greeting names. Masters, new stores and those of earlier builds name none.
+    pub store: Option<StoreId>,
 }
 
 fn refused(addr: &str, refusal: impl Into<Refusal>) -> NetError {
@@ -70,6 +72,14 @@ pub(crate) async fn dial(
     stopwatch: &DialTimer,
 ) -> Result<EstablishedConn, NetError> {
     let dialled = dial_by_credential(addr, who, expected, stopwatch).await?;
+    if let (Expected::Store(_, wanted), Some(found)) = (expected, dialled.store)
+        && wanted != found
+    {
+        return Err(refused(
+            addr,
+            Refusal::new(Code::NoSuchStore, format!("{found} has the address of {wanted} now")),
+        ));
+    }
     if who.caller == Caller::Client {
         // Discard unsent data on close. Otherwise the kernel would keep sending a dead process's changes,
         // which could undo later changes by other clients. Sockets without this option have no such queue.
@@ -193,7 +203,7 @@ impl<'a> Connecting<'a> {
         let addr = self.addr;
         let fail = |error| match (error, expected) {
             // Another server has this address now.
-            (TlsError::Refused(why), Expected::Server(_)) => {
+            (TlsError::Refused(why), Expected::Server(_) | Expected::Store(..)) => {
                 refused(addr, Refusal::new(Code::NoSuchStore, why))
             }
             (TlsError::Refused(why), _) => refused(addr, Refusal::new(Code::WrongCluster, why)),
@@ -273,7 +283,16 @@ impl<'a> Connecting<'a> {
             stream::disable_tls(read, write).map_err(dial_error(addr))?;
         }
         let is_near = !read.is_encrypted() && local_socket::is_unix_socket(read.socket());
+        let store = u32::try_from(frame.header.epoch).ok().filter(|id| *id != 0).map(StoreId);
         let Connecting { read, write, last_received, .. } = self;
-        Ok(EstablishedConn { read, write, last_received, cluster: ok.cluster, identity, is_local: is_near })
+        Ok(EstablishedConn {
+            read,
+            write,
+            last_received,
+            cluster: ok.cluster,
+            identity,
+            is_local: is_near,
+            store,
+        })
     }
 }
