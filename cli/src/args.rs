@@ -127,13 +127,17 @@ pub enum Command {
     /// cluster's events, and ends after --seconds or with Ctrl-C. Then it verifies all that was acknowledged,
     /// and removes its files. It can run on several machines at once.
     ///
+    /// `soak` lets faults, procedures of the manual and bursts overlap in a new cluster with many users, for
+    /// minutes or weeks. Its seed chooses the cluster and the steps.
+    ///
     /// Exits with 1 if a drill fails.
     ///
     /// JSON, one object per drill: `drill`, `repeats`, `passed`, `reason`, `gap_ms`, `pauses` (`at_ms`, `ms`,
-    /// `kinds`), `counts`, `healthy_ms`, `all_members_ms`, `notes`, and `lost`, `duplicated` and `corrupt`
+    /// `kinds`), `counts`, `healthy_ms`, `all_members_ms`, `notes`, `health_before`,
+    /// `health_after`, `soak` (`seed`, `episodes`, `steps`, `pairs`, `findings`), and `lost`, `duplicated` and `corrupt`
     /// (0, or null if it failed).
     #[command(
-        after_help = "Examples:\n  cairn drill list\n  cairn drill leader-kill --report drill.html\n  cairn drill watch --seconds 600 --report cables.html"
+        after_help = "Examples:\n  cairn drill list\n  cairn drill leader-kill --report drill.html\n  cairn drill watch --seconds 600 --report cables.html\n  cairn drill soak --seconds 7200 --report soak.html"
     )]
     Drill(Drill),
     /// Simulate clusters with random failures, and check every guarantee
@@ -155,6 +159,9 @@ pub enum Command {
         /// New file, which works until the standard input ends
         file: PathBuf,
     },
+    /// Run a program of a user of `cairn drill soak`
+    #[command(hide = true)]
+    DrillJob,
     /// Write the manual pages of all commands, for packages
     #[command(hide = true)]
     ManPages {

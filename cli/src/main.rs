@@ -144,6 +144,7 @@ fn run(mut args: Cairn) -> anyhow::Result<()> {
         Command::ManPages { dir } => tools::man::write(Cairn::command(), &dir)
             .with_context(|| format!("write manual pages to {}", dir.display())),
         Command::Drill(options) => tools::drill::run(options, &cluster, json),
+        Command::DrillJob => ops_drills::soak::serve_job(),
         Command::HardDisk { image, file } => ops_drills::hard_disk::serve(&image, &file),
         Command::Sim(options) => tools::simulate::run(options, json),
         Command::Node => sim::jsonl::run(std::io::BufReader::new(std::io::stdin()), std::io::stdout()),

@@ -92,6 +92,7 @@ pub fn translate(args: &mut Cairn) -> anyhow::Result<()> {
             | Command::Send(_)
             | Command::Receive(_)
             | Command::Mirror(_)
+            | Command::Drill(crate::args::Drill { mount: Some(_), .. })
     );
     if !is_client && arguments::cluster_paths(&mut args.command).is_empty() {
         return Ok(());

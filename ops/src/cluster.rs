@@ -328,12 +328,7 @@ impl Cluster {
 
     /// The store of a chunkserver, if the masters have registered it.
     pub fn store(&self, name: &str) -> anyhow::Result<Option<StoreId>> {
-        let text = match std::fs::read_to_string(self.dir.join(name).join("data/meta.toml")) {
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            text => text.with_context(|| format!("read meta.toml of {name}"))?,
-        };
-        let id = text.lines().find_map(|l| l.strip_prefix("store = ")).filter(|id| *id != "0");
-        Ok(id.map(|id| id.parse().map(StoreId)).transpose()?)
+        store_in(&self.dir.join(name).join("data")).with_context(|| format!("read meta.toml of {name}"))
     }
 
     /// The chunkserver with a store.
@@ -567,6 +562,16 @@ impl Drop for KilledOnDrop {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+/// The store in a data directory, if the masters have registered it.
+pub fn store_in(data: &Path) -> anyhow::Result<Option<StoreId>> {
+    let text = match std::fs::read_to_string(data.join("meta.toml")) {
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        text => text?,
+    };
+    let id = text.lines().find_map(|l| l.strip_prefix("store = ")).filter(|id| *id != "0");
+    Ok(id.map(|id| id.parse().map(StoreId)).transpose()?)
 }
 
 /// The first child process of a process.

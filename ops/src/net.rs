@@ -110,11 +110,26 @@ impl Net {
             limit_rate(&[], end, links.trunk_mbit)?;
         }
         far.into_iter().try_for_each(|host| net.add_host(host, FAR_BRIDGE))?;
-        for host in &net.hosts {
-            limit_rate(&["-n", host], "eth0", links.host_mbit)?;
-            limit_rate(&[], &veth_name(host), links.host_mbit)?;
-        }
+        net.limit_links(links.host_mbit)?;
         Ok(net)
+    }
+
+    /// Limits the link of each host to this rate in Mbit/s, in each direction.
+    pub fn limit_links(&self, mbit: u32) -> anyhow::Result<()> {
+        for host in &self.hosts {
+            limit_rate(&["-n", host], "eth0", mbit)?;
+            limit_rate(&[], &veth_name(host), mbit)?;
+        }
+        Ok(())
+    }
+
+    /// Undoes `limit_links`.
+    pub fn unlimit_links(&self) -> anyhow::Result<()> {
+        for host in &self.hosts {
+            run_tool("tc", &["-n", host, "qdisc", "del", "dev", "eth0", "root"])?;
+            run_tool("tc", &["qdisc", "del", "dev", &veth_name(host), "root"])?;
+        }
+        Ok(())
     }
 
     fn add_bridge(&mut self, name: &'static str) -> anyhow::Result<()> {
@@ -167,6 +182,13 @@ impl Net {
     pub fn command(host: &str, binary: &Path) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={NETNS_DIR}/{host}")).arg(binary);
+        command
+    }
+
+    /// Like `command`, for a program that also gets the host's name from the kernel.
+    pub fn command_with_name(host: &str, binary: &Path) -> Command {
+        let mut command = Net::command(host, Path::new("unshare"));
+        command.args(["--uts", "sh", "-c", "hostname \"$0\" && exec \"$@\"", host]).arg(binary);
         command
     }
 

@@ -42,8 +42,12 @@ impl ScratchDir {
 
     /// Prepares all files for being deleted or replaced: truncates them, if they would go to the trash.
     pub fn discard_data(&self) -> LocalBoxFuture<'_, Result<()>> {
+        self.discard_data_in(&self.home)
+    }
+
+    fn discard_data_in<'a>(&'a self, top: &'a [u8]) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let mut directories = if self.has_trash { vec![self.home.clone()] } else { vec![] };
+            let mut directories = if self.has_trash { vec![top.to_vec()] } else { vec![] };
             while let Some(directory) = directories.pop() {
                 let mut files: Vec<Vec<u8>> = vec![];
                 for entry in self.client.list(&directory).await? {
@@ -72,14 +76,23 @@ impl ScratchDir {
         }
     }
 
+    /// Removes a directory in `home`, with all its files.
+    pub async fn remove_part(&self, directory: &[u8]) -> Result<()> {
+        self.discard_data_in(directory).await?;
+        self.client.unlink(directory, true).await
+    }
+
+    /// Only entries inside `home` bypass the trash.
+    async fn remove_entries(&self) -> Result<()> {
+        for entry in self.client.list(&self.home).await? {
+            self.client.unlink(&[&self.home[..], b"/", &entry.name[..]].concat(), true).await?;
+        }
+        Ok(())
+    }
+
     /// Removes the directory with all its files.
     pub async fn remove(self) -> Result<()> {
-        let emptied = if self.has_trash {
-            self.discard_data().await
-        } else {
-            // Only entries inside `home` bypass the trash.
-            self.client.unlink(&self.work, true).await
-        };
+        let emptied = if self.has_trash { self.discard_data().await } else { self.remove_entries().await };
         self.client.unlink(&self.home, true).await.and(emptied)
     }
 }

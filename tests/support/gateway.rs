@@ -4,17 +4,17 @@ use super::cairn;
 use client::{Client, Config};
 use common::wire::s3_keys::NewS3Key;
 use common::{FileId, Secret};
-use data_encoding::BASE64;
 use ops::cluster::Cluster;
-use ring::hmac;
+use ops_drills::presigned::Signer;
 use s3::{Gateway, Options};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 use tokio::runtime::Runtime;
 
-const SECRET: &[u8] = b"not-very-secret";
+const KEY_ID: &str = "TESTKEYID";
+const SECRET: &str = "not-very-secret";
 
 /// Starts a gateway in this process, with an S3 key.
 pub fn start_gateway(cluster: &Cluster, runtime: &Runtime, client: &Client) -> (Gateway, SocketAddr) {
@@ -28,7 +28,7 @@ pub fn start_gateway(cluster: &Cluster, runtime: &Runtime, client: &Client) -> (
             Gateway::start(Client::connect(config).await.unwrap(), Options::default()).await.unwrap();
         // The gateway has fetched its S3 keys already, and must ask again.
         let name = "key".into();
-        let id = "TESTKEYID".into();
+        let id = KEY_ID.into();
         let secret = Secret(SECRET.into());
         let key = NewS3Key { name, id, secret, root: FileId::ROOT, write: true, ms: None };
         client.admin().add_s3_key(key).await.unwrap();
@@ -42,15 +42,9 @@ pub fn start_gateway(cluster: &Cluster, runtime: &Runtime, client: &Client) -> (
 
 /// Sends the head of a request with a signed URL. Each of the further `headers` ends its line.
 pub fn begin_request(addr: SocketAddr, method: &str, path: &str, length: usize, headers: &str) -> TcpStream {
-    let expires = UNIX_EPOCH.elapsed().unwrap().as_secs() + 3600;
-    let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, SECRET);
-    let signature = hmac::sign(&key, format!("{method}\n\n\n{expires}\n{path}").as_bytes());
-    let signature = BASE64.encode(signature.as_ref()).replace('+', "%2B");
-    let url = format!("{path}?AWSAccessKeyId=TESTKEYID&Expires={expires}&Signature={signature}");
-    let head = format!("{method} {url} HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n");
-    let mut stream = TcpStream::connect(addr).unwrap();
+    let signer = Signer { gateway: addr, key_id: KEY_ID.into(), secret: SECRET.into() };
+    let stream = signer.begin(method, path, length, headers).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    stream.write_all(format!("{head}{headers}Content-Length: {length}\r\n\r\n").as_bytes()).unwrap();
     stream
 }
 

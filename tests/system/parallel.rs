@@ -6,3 +6,4 @@ mod lanes;
 mod put;
 mod s3;
 mod stream;
+mod watch;

@@ -25,7 +25,8 @@ impl LifetimeOptions {
 /// Which drill, and how.
 #[derive(Args)]
 pub struct Drill {
-    /// Name of the drill; `list` lists them, `all` runs all, `watch` uses the running cluster
+    /// Name of the drill; `list` lists them, `all` runs all, `soak` combines them, `watch` uses the
+    /// running cluster
     pub name: String,
     /// Number of repetitions
     #[arg(long, default_value_t = 1)]
@@ -45,15 +46,39 @@ pub struct Drill {
     /// Write a report as one HTML file: the verdict, a timeline, and the pauses
     #[arg(long, value_name = "FILE")]
     pub report: Option<PathBuf>,
-    /// With `watch`: end after this time; at most an hour [default: 3600]
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    /// With `watch` and `soak`: end after this time; at most a year [default: 3600 for `watch`, 900 for `soak`]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=366 * 86_400))]
     pub seconds: Option<u64>,
     /// With `watch`: the directory of the cluster in which it makes its own [default: / or the one to which
     /// this client is limited]
     #[arg(long, value_name = "DIR")]
     pub path: Option<OsString>,
+    /// With `watch`: also write through the mount of this directory, which takes the place of --path
+    #[arg(long, value_name = "DIR", conflicts_with = "path")]
+    pub mount: Option<PathBuf>,
+    /// With `watch`: verify and delete its files after each such time; at most an hour [default: 3600]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    pub verify_every: Option<u64>,
+    #[command(flatten)]
+    pub soak: SoakOptions,
     #[command(flatten)]
     pub lifetime: LifetimeOptions,
+}
+
+#[derive(Args, Default, PartialEq, Eq)]
+pub struct SoakOptions {
+    /// With `soak`: the seed of the cluster and the steps [default: a random one]
+    #[arg(long)]
+    pub seed: Option<u64>,
+    /// With `soak`: take the cluster and the steps from the plan.jsonl of an earlier run, and end with them
+    #[arg(long, value_name = "FILE", conflicts_with = "seed")]
+    pub plan: Option<PathBuf>,
+    /// With `soak`: test this build of `cairn` [default: this one]
+    #[arg(long, value_name = "FILE")]
+    pub program: Option<PathBuf>,
+    /// With `soak`: go on after a check has failed, and report all findings
+    #[arg(long)]
+    pub keep_going: bool,
 }
 
 #[derive(Args)]

@@ -95,7 +95,13 @@ pub fn cluster_paths(command: &mut Command) -> Vec<PathArgument<'_>> {
             Some(MirrorCommand::Serve { .. }) => vec![],
         },
         Command::Mount(mount) => used_as(&mut mount.root, CHANGES_TARGET),
-        Command::Drill(drill) => used_as(&mut drill.path, CHANGES_TARGET),
+        Command::Drill(drill) => {
+            // The drill needs the directory of `--mount` both as a local path and as one in the cluster.
+            let mounted =
+                drill.mount.as_ref().map(|dir| std::path::absolute(dir).unwrap_or_else(|_| dir.clone()));
+            drill.path = drill.path.take().or(mounted.map(OsString::from));
+            used_as(&mut drill.path, CHANGES_TARGET)
+        }
         Command::S3(gateway) => used_as(&mut gateway.root, CHANGES_TARGET),
         _ => vec![],
     }

@@ -6,19 +6,30 @@ use crate::support::find_cluster::find;
 use crate::support::output::{eprint_line, local_time, now_ns, print_line};
 use crate::support::paths::parse_path;
 use anyhow::{Context, bail, ensure};
-use ops_drills::drill::{DRILLS, DiskOptions, Drill, Outcome, WatchDrill};
+use nix::sys::statfs::FUSE_SUPER_MAGIC;
+use ops_drills::drill::{DRILLS, DiskOptions, Drill, FileSystem, Outcome, WatchDrill};
+use ops_drills::soak::{Plan, SOAK, SoakDrill};
 use std::time::Duration;
 
-/// Maximum duration of `cairn drill watch`, which records every write in memory and reads it back at the end.
-const WATCH_SECONDS_MAX: u64 = 3600;
+const WATCH_SECONDS: u64 = 3600;
+const SOAK_SECONDS: u64 = 900;
 
 pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::Result<()> {
     args.lifetime.end_with_parent()?;
     let is_watch = args.name == "watch";
+    let is_soak = args.name == SOAK.name;
+    ensure!(is_watch || is_soak || args.seconds.is_none(), "--seconds is for `cairn drill watch` and `soak`");
     ensure!(
-        is_watch || args.seconds.is_none() && args.path.is_none(),
-        "--seconds and --path are for `cairn drill watch`"
+        is_watch || args.path.is_none() && args.verify_every.is_none(),
+        "--path, --mount and --verify-every are for `cairn drill watch`"
     );
+    ensure!(
+        is_soak || args.soak == Default::default(),
+        "--seed, --plan, --program and --keep-going are for `cairn drill soak`"
+    );
+    if is_soak {
+        return soak(&args, json);
+    }
     ensure!(
         !is_watch || args.repeats == 1 && args.dir.is_none() && args.table.is_none(),
         "`cairn drill watch` takes none of --repeats, --dir and --table; --path names a directory in the cluster"
@@ -91,12 +102,63 @@ fn print_outcome(outcome: Outcome, json: bool) -> Outcome {
 }
 
 async fn watch(args: &args::Drill, cluster: &Option<String>, json: bool) -> anyhow::Result<Outcome> {
+    if let Some(dir) = &args.mount {
+        let refusal =
+            || format!("--mount needs a directory in a mount of Cairn, and {} is none", dir.display());
+        ensure!(
+            nix::sys::statfs::statfs(dir).with_context(refusal)?.filesystem_type() == FUSE_SUPER_MAGIC,
+            refusal()
+        );
+    }
     let config = find(cluster)?;
     let below = args.path.as_ref().map_or_else(|| config.directory.clone(), |typed| parse_path(typed));
-    let tell = |kind: &str, text: &str| {
-        let line = format!("{}  {kind:<8}  {text}", local_time(now_ns()));
-        if json { eprint_line(format_args!("{line}")) } else { print_line(format_args!("{line}")) }
+    let drill = WatchDrill {
+        config,
+        parent_dir: &below,
+        mounted_dir: args.mount.as_deref(),
+        duration: Duration::from_secs(args.seconds.unwrap_or(WATCH_SECONDS)),
+        shift: Duration::from_secs(args.verify_every.unwrap_or(WATCH_SECONDS)),
+        report: args.report.as_deref(),
+        on_progress: &|kind, text| print_progress(kind, text, json),
     };
-    let time = Duration::from_secs(args.seconds.unwrap_or(WATCH_SECONDS_MAX));
-    WatchDrill { config, parent_dir: &below, duration: time, on_progress: &tell }.run().await
+    drill.run().await
+}
+
+fn soak(args: &args::Drill, json: bool) -> anyhow::Result<()> {
+    ensure!(
+        args.repeats == 1 && args.table.is_none() && !args.hard_disks,
+        "`cairn drill soak` takes none of --repeats, --table and --hard-disks; --seconds says how long it runs"
+    );
+    ensure!(
+        args.file_system != FileSystem::Btrfs,
+        "`cairn drill soak` cannot cut the power of btrfs; choose ext4 or xfs"
+    );
+    let plan = match &args.soak.plan {
+        Some(path) => {
+            let read = || Plan::parse(&std::fs::read_to_string(path)?);
+            read().with_context(|| format!("read the plan {}", path.display()))?
+        }
+        None => Plan::of_seed(args.soak.seed.unwrap_or_else(|| rand::random::<u32>().into())),
+    };
+    args.report.iter().try_for_each(|path| ops::files::check_writable(path))?;
+
+    let network = ops::net::enter_namespace().map_err(|error| format!("{error:#}"));
+    let drill = SoakDrill {
+        duration: args.seconds.or((!plan.is_saved()).then_some(SOAK_SECONDS)).map(Duration::from_secs),
+        plan,
+        program: &args.soak.program.clone().map_or_else(std::env::current_exe, Ok)?,
+        dir: &args.dir.clone().unwrap_or_else(std::env::temp_dir),
+        file_system: args.file_system,
+        report: args.report.as_deref(),
+        keeps_going: args.soak.keep_going,
+        network,
+        on_progress: &|kind, text| print_progress(kind, text, json),
+    };
+    let outcome = print_outcome(drill.run(runtime()?.handle())?, json);
+    outcome.failure().map_or(Ok(()), |why| bail!("{why}"))
+}
+
+fn print_progress(kind: &str, text: &str, json: bool) {
+    let line = format!("{}  {kind:<8}  {text}", local_time(now_ns()));
+    if json { eprint_line(format_args!("{line}")) } else { print_line(format_args!("{line}")) }
 }

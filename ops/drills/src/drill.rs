@@ -9,23 +9,24 @@ mod coded;
 mod crowd;
 mod disk;
 mod disk_faults;
-mod faults;
-mod files;
+pub(crate) mod faults;
+pub(crate) mod files;
 mod full_disk;
 mod grow;
-mod load;
+pub(crate) mod load;
 mod many;
 mod many_names;
 mod mounted;
-mod outcome;
+pub(crate) mod outcome;
 mod registers;
-mod report;
+pub(crate) mod report;
 mod site_lost;
 mod snapshots;
 mod storm;
 mod table;
 mod watch;
 
+use crate::health;
 use crate::timeline::{self, MarkKind};
 use anyhow::{Context, bail};
 use client::Client;
@@ -58,7 +59,7 @@ pub struct Drill {
     kind: DrillKind,
 }
 
-const fn drill(name: &'static str, kind: DrillKind, description: &'static str) -> Drill {
+pub(crate) const fn drill(name: &'static str, kind: DrillKind, description: &'static str) -> Drill {
     Drill { name, description, kind }
 }
 
@@ -276,7 +277,7 @@ impl Drill {
     pub fn named(name: &str) -> anyhow::Result<&'static Drill> {
         let names = || DRILLS.iter().map(|d| d.name).collect::<Vec<_>>().join(", ");
         let found = DRILLS.iter().find(|d| d.name == name);
-        found.with_context(|| format!("no such drill; there are: {}, all, and watch", names()))
+        found.with_context(|| format!("no such drill; there are: {}, all, soak, and watch", names()))
     }
 
     /// Whether the drill needs a network namespace of its own.
@@ -479,7 +480,7 @@ impl Setup<'_> {
     async fn start(self, dir: &Path, spec: &Spec) -> anyhow::Result<(Cluster, Client)> {
         let mut cluster = Cluster::open(dir, spec, self.binary)?;
         cluster.start_all()?;
-        let client = cluster.wait_until_healthy().await?;
+        let client = health::begin(&mut cluster).await?;
         Ok((cluster, client))
     }
 }
@@ -499,18 +500,18 @@ async fn run_under_load(drill: &Drill, setup: Setup<'_>, outcome: &mut Outcome) 
     let mut cluster = Cluster::open_on(&home.join("cluster"), &spec, binary, net)?;
     disks.move_data_here(&cluster)?;
     cluster.start_all()?;
-    cluster.wait_until_healthy().await?;
+    health::begin(&mut cluster).await?;
     tokio::time::sleep(LEADER_GRACE).await;
     for round in 0..repeats {
         let done = run_round(drill, &spec, &mut cluster, disks.all(), round, outcome).await;
         done.with_context(|| format!("round {round}"))?;
     }
     outcome.events = unprompted_events(&cluster.wait_until_healthy().await?).await?;
-    cluster.stop_all()
+    health::finish(&mut cluster).await
 }
 
 /// The masters' events without administrative changes, which the drill has made itself.
-async fn unprompted_events(client: &Client) -> anyhow::Result<Vec<Event>> {
+pub(crate) async fn unprompted_events(client: &Client) -> anyhow::Result<Vec<Event>> {
     let mut events = client.admin().events(EventQuery::default()).await.context("fetch the events")?.events;
     events.retain(|event| event.note.kind != EventKind::Change);
     Ok(events)
@@ -617,7 +618,7 @@ fn env_number(name: &str, default: impl FnOnce() -> u64) -> anyhow::Result<u64> 
     }
 }
 
-async fn leader(client: &Client) -> anyhow::Result<String> {
+pub(crate) async fn leader(client: &Client) -> anyhow::Result<String> {
     loop {
         if let Some(id) = client.admin().status().await?.leader {
             return Ok(format!("m{id}"));

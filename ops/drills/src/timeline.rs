@@ -1,7 +1,9 @@
 //! Records the timeline of a drill: operations, pauses, failures and repairs. The timeline is global, since a
 //! process runs one drill at a time and many threads contribute. Outside a drill nothing is recorded.
 
+use crate::health::Health;
 use ops::cluster::steps::{self, Step};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Mutex;
@@ -13,8 +15,12 @@ pub const PAUSE_MIN: Duration = Duration::from_millis(500);
 pub const STANDSTILL_MIN: Duration = Duration::from_secs(5);
 /// The kind of the operations that neither begin nor end a standstill.
 const READS: &str = "reads";
-/// Operations are counted in periods of this length.
-pub const TIME_SLOT: Duration = Duration::from_millis(100);
+/// Operations are counted in periods of this length, which doubles whenever there would be over `SLOTS_MAX`.
+pub const FIRST_TIME_SLOT: Duration = Duration::from_millis(100);
+const SLOTS_MAX: usize = 6000;
+/// A timeline keeps about this many of the latest marks. Of the pauses, it keeps as many of the latest and of
+/// the longest.
+const KEPT_MAX: usize = 1000;
 /// Marks of one kind within this time count as one.
 const MARK_MERGE_WINDOW: Duration = Duration::from_millis(300);
 
@@ -52,10 +58,15 @@ pub struct Pause {
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
     origin: Option<(Instant, SystemTime)>,
-    /// By kind, the successful operations that have ended in each `TIME_SLOT`.
+    /// By kind, the successful operations that have ended in each time slot.
     counts: BTreeMap<&'static str, Vec<u32>>,
+    /// How often the time slot has doubled.
+    doublings: u32,
     marks: Vec<Mark>,
     pauses: Vec<Pause>,
+    pauses_dropped: usize,
+    health_before: Option<Health>,
+    health_after: Option<Health>,
     /// The operations under way by their numbers, which is the order in which they began.
     running_ops: BTreeMap<u64, (&'static str, Duration)>,
     ops_begun: u64,
@@ -80,12 +91,39 @@ pub fn begin() {
 
 /// Stops recording, and returns the timeline. Operations that still run count with their wait so far.
 pub fn end() -> Timeline {
-    let mut timeline = CURRENT.lock().expect("never poisoned").take().unwrap_or_default();
-    let now = timeline.now();
-    for (kind, from) in std::mem::take(&mut timeline.running_ops).into_values() {
-        timeline.add_wait(kind, from, now);
-    }
-    Timeline { length: now, ..timeline }
+    CURRENT.lock().expect("never poisoned").take().unwrap_or_default().ended()
+}
+
+/// What `end` would return now. The recording goes on.
+pub fn so_far() -> Timeline {
+    with_current(|timeline| timeline.clone()).unwrap_or_default().ended()
+}
+
+/// Records the cluster's health before the drill. Of several clusters, the first one counts.
+pub(crate) fn set_health_before(health: Health) {
+    with_current(|timeline| _ = timeline.health_before.get_or_insert(health));
+}
+
+pub(crate) fn health_before() -> Option<Health> {
+    with_current(|timeline| timeline.health_before.clone()).flatten()
+}
+
+/// Records the cluster's health after the drill. Of several clusters, one that has not recovered counts.
+pub(crate) fn set_health_after(health: Health) {
+    with_current(|timeline| {
+        if timeline.unrecovered().is_empty() {
+            timeline.health_after = Some(health);
+        }
+    });
+}
+
+/// The operations under way: the number of each, its kind, and for how long it has waited.
+pub(crate) fn running_operations() -> Vec<(u64, &'static str, Duration)> {
+    let list = |timeline: &mut Timeline| {
+        let now = timeline.now();
+        timeline.running_ops.iter().map(|(number, (kind, began))| (*number, *kind, now - *began)).collect()
+    };
+    with_current(list).unwrap_or_default()
 }
 
 fn mark_step(step: Step) {
@@ -189,8 +227,19 @@ impl Timeline {
         self.origin.get_or_insert_with(|| (Instant::now(), SystemTime::now())).0.elapsed()
     }
 
+    fn ended(mut self) -> Timeline {
+        let now = self.now();
+        for (kind, from) in std::mem::take(&mut self.running_ops).into_values() {
+            self.add_wait(kind, from, now);
+        }
+        Timeline { length: now, ..self }
+    }
+
     fn mark_now(&mut self, kind: MarkKind, text: String) {
         let at = self.now();
+        if self.marks.len() == 2 * KEPT_MAX {
+            self.marks.drain(..KEPT_MAX);
+        }
         match self.marks.last_mut() {
             Some(last) if last.kind == kind && at - last.at < MARK_MERGE_WINDOW => {
                 last.text += &format!("; {text}")
@@ -200,7 +249,14 @@ impl Timeline {
     }
 
     fn add_success(&mut self, kind: &'static str, now: Duration) {
-        let slot = (now.as_millis() / TIME_SLOT.as_millis()) as usize;
+        while self.slot_of(now) >= SLOTS_MAX {
+            self.doublings += 1;
+            for counts in self.counts.values_mut() {
+                *counts = counts.chunks(2).map(|pair| pair.iter().sum()).collect();
+            }
+        }
+
+        let slot = self.slot_of(now);
         let counts = self.counts.entry(kind).or_default();
         counts.resize(counts.len().max(slot + 1), 0);
         counts[slot] += 1;
@@ -234,6 +290,41 @@ impl Timeline {
             }
             self.pauses.push(pause);
         }
+
+        if self.pauses.len() == 3 * KEPT_MAX {
+            let latest = self.pauses.split_off(2 * KEPT_MAX);
+            self.pauses.sort_by_key(|pause| Reverse(pause.to - pause.from));
+            self.pauses.truncate(KEPT_MAX);
+            self.pauses.sort_by_key(|pause| pause.from);
+            self.pauses.extend(latest);
+            self.pauses_dropped += KEPT_MAX;
+        }
+    }
+
+    /// The length of the periods in which operations are counted.
+    pub fn time_slot(&self) -> Duration {
+        FIRST_TIME_SLOT * (1 << self.doublings)
+    }
+
+    /// The index of the time slot that contains a moment.
+    pub fn slot_of(&self, at: Duration) -> usize {
+        (at.as_millis() / self.time_slot().as_millis()) as usize
+    }
+
+    /// The number of all pauses, including those that are no longer kept.
+    pub fn pause_count(&self) -> usize {
+        self.pauses.len() + self.pauses_dropped
+    }
+
+    /// The cluster's health before the drill and after it, as far as it was recorded.
+    pub(crate) fn health(&self) -> [Option<&Health>; 2] {
+        [self.health_before.as_ref(), self.health_after.as_ref()]
+    }
+
+    /// What is still wrong with the cluster after the drill, and was not before it.
+    pub(crate) fn unrecovered(&self) -> Vec<String> {
+        let before = self.health_before.clone().unwrap_or_default();
+        self.health_after.as_ref().map_or(vec![], |after| after.worse_than(&before))
     }
 
     /// When the timeline began, in nanoseconds since 1970.
@@ -242,7 +333,7 @@ impl Timeline {
         began.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos() as i64
     }
 
-    /// By kind, the successful operations that have ended in each `TIME_SLOT`.
+    /// By kind, the successful operations that have ended in each time slot.
     pub fn counts(&self) -> &BTreeMap<&'static str, Vec<u32>> {
         &self.counts
     }
@@ -287,6 +378,23 @@ mod tests {
         timeline.add_success("appends", s(52));
         timeline.add_wait("appends", s(60), s(60));
         assert_eq!(timeline.standstills(), [s(4)..s(51), s(52)..s(60)]);
+    }
+
+    #[test]
+    fn a_timeline_of_weeks_stays_small_and_keeps_its_sums_and_its_longest_pause() {
+        let mut timeline = Timeline::default();
+        let minutes = 30_000;
+        for minute in 0..minutes {
+            let from = Duration::from_secs(60 * minute);
+            timeline.add_wait("appends", from, from + Duration::from_secs(if minute == 7 { 30 } else { 1 }));
+            timeline.add_success("appends", from + Duration::from_secs(30));
+        }
+        let counts = &timeline.counts()["appends"];
+        assert!(counts.len() <= SLOTS_MAX && timeline.pauses().len() < 3 * KEPT_MAX);
+        assert_eq!(u64::from(counts.iter().sum::<u32>()), minutes);
+        assert_eq!(timeline.pause_count() as u64, minutes);
+        assert!(timeline.pauses().iter().any(|pause| (pause.to - pause.from).as_secs() == 30));
+        assert!(timeline.pauses().is_sorted_by_key(|pause| pause.to));
     }
 
     #[test]

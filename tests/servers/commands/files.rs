@@ -326,6 +326,29 @@ fn an_interrupted_fetch_leaves_no_incomplete_file() {
 }
 
 #[test]
+fn a_soak_refuses_wrong_arguments_before_it_makes_anything() {
+    let dir = TempDir::new().unwrap();
+    std::fs::write(dir.path().join("plan"), "{}").unwrap();
+    for (args, expected) in [
+        ("soak --plan plan", "read the plan plan: line 1: the cluster: missing field `seed`"),
+        ("soak --program /bin/true", "/bin/true is no build of Cairn"),
+        ("soak --repeats 2", "--seconds says how long it runs"),
+        ("leader-kill --seed 1", "are for `cairn drill soak`"),
+    ] {
+        let mut command = Command::new(cairn());
+        let done = command
+            .current_dir(dir.path())
+            .args(["drill", "--dir", "."])
+            .args(args.split(' '))
+            .output()
+            .unwrap();
+        let said = String::from_utf8_lossy(&done.stderr);
+        assert!(!done.status.success() && said.contains(expected), "{args}: {said}");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "{args}");
+    }
+}
+
+#[test]
 fn drills_and_simulations_end_with_the_process_that_started_them() {
     let _permit = Permit::take();
     let dir = TempDir::new().unwrap();

@@ -6,6 +6,7 @@
 use super::load::seeded_bytes;
 use super::outcome::Outcome;
 use super::{Setup, env_number, kill_and_report, leader};
+use crate::health;
 use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
 use client::{Client, Error, Policy};
@@ -50,7 +51,7 @@ async fn run_round(setup: Setup<'_>, round: u32, seed: u64, outcome: &mut Outcom
         cluster.configure(name, "capacity_bytes", &capacity.to_string())?;
     }
     cluster.start_all()?;
-    let client = cluster.wait_until_healthy().await?;
+    let client = health::begin(&mut cluster).await?;
     client.admin().set_policy(b"/", Policy { chunk_bytes: Some(MIB), ..Policy::default() }).await?;
     let mut files = fill(&client, &mut rng).await?;
     let full = client.admin().stores().await?.swap_remove(0);
@@ -78,7 +79,7 @@ async fn run_round(setup: Setup<'_>, round: u32, seed: u64, outcome: &mut Outcom
     outcome.add_wait_after_fault("overwrites", longest);
     outcome.count("overwrites acknowledged", writes);
     outcome.count("files verified", files.len() as u64);
-    life.cluster.stop_all()
+    health::finish(&mut life.cluster).await
 }
 
 fn spec(capacity: u64) -> Spec {

@@ -5,6 +5,7 @@ use super::faults::wait_until_repaired;
 use super::load::{block, put_blocks};
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report};
+use crate::health;
 use anyhow::{Context, bail};
 use ops::cluster::{Cluster, Spec};
 use std::time::{Duration, Instant};
@@ -42,7 +43,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     for round in 0..setup.repeats as u64 {
         run_round(&mut cluster, round, outcome).await.with_context(|| format!("round {round}"))?;
     }
-    cluster.stop_all()
+    health::finish(&mut cluster).await
 }
 
 async fn run_round(cluster: &mut Cluster, round: u64, outcome: &mut Outcome) -> anyhow::Result<()> {

@@ -5,6 +5,7 @@
 use super::Setup;
 use super::load::block;
 use super::outcome::Outcome;
+use crate::health;
 use crate::timeline::{self, Operation};
 use anyhow::{Context, bail, ensure};
 use client::{Client, Config};
@@ -73,7 +74,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
         acked.insert(SURVIVOR_ID, offsets);
         verify(&client, &log, acked, outcome).await?;
     }
-    cluster.stop_all()
+    health::finish(&mut cluster).await
 }
 
 /// Appends until it is stopped. Returns the longest wait and the offsets of its records.

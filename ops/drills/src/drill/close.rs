@@ -6,6 +6,7 @@ use super::faults::{DrillKind, FaultContext};
 use super::load::{self, Load, LoadPlan, PutPattern, Report};
 use super::mounted::mount_at;
 use super::outcome::Outcome;
+use crate::health;
 use anyhow::{Context, bail, ensure};
 use ops::cluster::{CLIENT_FILE, Security, Spec};
 use ops::files;
@@ -81,7 +82,7 @@ async fn run_round(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outc
     let client = cluster.wait_until_healthy().await?;
     outcome.count("operations acknowledged", acked.len() as u64);
     outcome.count("operations verified", load::verify(&client, &plan, &acked).await?);
-    cluster.stop_all()
+    health::finish(&mut cluster).await
 }
 
 /// Retries a command until it succeeds. `security required` fails until all clients have certificates.

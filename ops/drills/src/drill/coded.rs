@@ -6,6 +6,7 @@ mod load;
 use super::faults::wait_until_repaired;
 use super::outcome::Outcome;
 use super::{LoopDisk, POWER_LOSS_DISK_BYTES, REPAIR_TIMEOUT, Setup, WARM_UP, kill_and_report, leader};
+use crate::health;
 use anyhow::{Context, ensure};
 use client::{Client, Policy};
 use common::StoreId;
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 
 /// The fault that an erasure coding drill injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CodedFault {
+pub(crate) enum CodedFault {
     ServerKill,
     StoreLost,
     Rewrite,
@@ -55,12 +56,12 @@ pub(super) async fn run(fault: CodedFault, setup: Setup<'_>, outcome: &mut Outco
     cluster.start_all()?;
     let mut rng = StdRng::seed_from_u64(seed);
     for round in 0..setup.repeats {
-        let client = cluster.wait_until_healthy().await?;
+        let client = health::begin(&mut cluster).await?;
         let repeat =
             DrillRound { cluster: &mut cluster, disk: disk.as_ref(), client, rng: &mut rng, outcome };
         repeat.run(fault).await.with_context(|| format!("SEED={seed}, round {round}"))?;
     }
-    cluster.stop_all()
+    health::finish(&mut cluster).await
 }
 
 /// One repeat of a drill.

@@ -6,6 +6,7 @@ use super::load::seeded_bytes;
 use super::many::make_files;
 use super::mounted::mount_at;
 use super::outcome::Outcome;
+use crate::health;
 use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
 use client::{Client, Config};
@@ -155,7 +156,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
             }
         }
     }
-    cluster.stop_all()
+    health::finish(&mut cluster).await
 }
 
 async fn run_round(cluster: &Cluster, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {

@@ -6,11 +6,14 @@ pub(super) mod servers;
 use crate::hard_disk::HardDisk;
 use anyhow::Context;
 use ops::cannot_run::CannotRun;
-use ops::cluster::Cluster;
+use ops::cluster::{Cluster, KilledOnDrop};
+use ops::mount::is_mounted;
 use ops::net::run_tool;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
@@ -68,12 +71,16 @@ pub struct LoopDisk {
 }
 
 /// Thaws the disk when dropped, so that an interrupted drill leaves no unkillable processes.
-pub struct FreezeGuard<'a>(&'a LoopDisk);
+pub struct FreezeGuard<'a> {
+    disk: &'a LoopDisk,
+    /// Thaws the disk if this process is killed.
+    _watchdog: KilledOnDrop,
+}
 
 impl Drop for FreezeGuard<'_> {
     fn drop(&mut self) {
-        if let Err(error) = self.0.set_frozen(false) {
-            tracing::error!(%error, mount = %self.0.mount.display(), "the drill's disk stays frozen");
+        if let Err(error) = self.disk.set_frozen(false) {
+            tracing::error!(%error, mount = %self.disk.mount.display(), "the drill's disk stays frozen");
         }
     }
 }
@@ -190,8 +197,12 @@ impl LoopDisk {
     /// Blocks all writes until the disk is thawed (FIFREEZE). A hard disk hangs below its file system
     /// instead, which also blocks the reads that miss the page cache.
     pub fn freeze(&self) -> anyhow::Result<FreezeGuard<'_>> {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "read -r _; xfs_io -x -c thaw \"$0\""]).arg(&self.mount).process_group(0);
+        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        let watchdog = KilledOnDrop(shell.spawn().context("start sh")?);
         self.set_frozen(true)?;
-        Ok(FreezeGuard(self))
+        Ok(FreezeGuard { disk: self, _watchdog: watchdog })
     }
 
     fn set_frozen(&self, is_frozen: bool) -> anyhow::Result<()> {
@@ -232,6 +243,17 @@ impl LoopDisk {
         mounted
     }
 
+    /// Puts each of two disks where the other was. No process may use them.
+    pub fn swap_with(&self, other: &LoopDisk) -> anyhow::Result<()> {
+        for disk in [self, other] {
+            disk.unmount()?;
+            disk.detach_from_other_mounts()?;
+        }
+        renameat_with(CWD, &self.image, CWD, &other.image, RenameFlags::EXCHANGE)
+            .context("swap the images")?;
+        self.mount().and(other.mount())
+    }
+
     /// Waits until the image is detached from its loop device, and otherwise replaces the image with a copy.
     /// Another mount namespace may still have the disk mounted, and the kernel would then reuse the failed
     /// file system.
@@ -262,7 +284,10 @@ impl LoopDisk {
 
     /// Unmounts the disk. If a killed process had io_uring requests in flight, the kernel closes its files
     /// only after it has ended, and until then the mount is busy.
-    fn unmount(&self) -> anyhow::Result<()> {
+    pub fn unmount(&self) -> anyhow::Result<()> {
+        if !is_mounted(&self.mount)? {
+            return Ok(());
+        }
         let began = Instant::now();
         loop {
             match run_tool("umount", &[&self.mount.to_string_lossy()]) {

@@ -1,7 +1,7 @@
 //! Injects the faults of the drills.
 
 pub(super) mod overload;
-pub(super) mod sick;
+pub(crate) mod sick;
 pub(super) mod stampede;
 
 use super::coded::CodedFault;
@@ -18,7 +18,7 @@ use sick::SickFault;
 use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum DrillKind {
+pub(crate) enum DrillKind {
     LeaderKill,
     LeaderPause,
     QuorumLoss,
@@ -62,6 +62,7 @@ pub(super) enum DrillKind {
     SlowServer,
     ServerAway,
     Watch,
+    Soak,
     Coded(CodedFault),
     Sick(SickFault),
 }
@@ -75,7 +76,7 @@ const THROTTLE_RUN_TIME: Duration = Duration::from_millis(20);
 /// Time limit until a slow process is noticed.
 pub(super) const SLOW_DETECTION_TIME: Duration = Duration::from_secs(4);
 /// Time limit for the health report to show or clear a problem that has no grace period.
-const HEALTH_REPORT_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const HEALTH_REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 const QUORUM_LOSS_TIME: Duration = Duration::from_secs(4);
 
 /// Where the fault is injected.
@@ -260,7 +261,7 @@ impl FaultContext<'_> {
 }
 
 /// Lets a process run only for short periods.
-async fn throttle_process(pid: u32, time: Duration) -> anyhow::Result<()> {
+pub(crate) async fn throttle_process(pid: u32, time: Duration) -> anyhow::Result<()> {
     let began = Instant::now();
     while began.elapsed() < time {
         signal(pid, "STOP")?;

@@ -2,12 +2,13 @@
 //! link and unlink files, keep some of them open, and take snapshots. Meanwhile, servers are killed.
 //! Everything that the programs read is compared with a model.
 
-mod program;
+pub(crate) mod program;
 
 use super::faults::wait_until_repaired;
 use super::mounted::mount_at;
 use super::outcome::Outcome;
 use super::{Setup, env_number, kill_and_report, leader};
+use crate::health;
 use crate::timeline::Operation;
 use anyhow::Context;
 use client::{Client, Policy};
@@ -25,7 +26,7 @@ const PROGRAMS: u64 = 3;
 /// have open through the other.
 const STRICT_PROGRAMS: u64 = 2;
 /// Chunk size for these files in bytes. It is so small that most files have several chunks.
-const CHUNK_BYTES: u64 = 1024 * 1024;
+pub(crate) const CHUNK_BYTES: u64 = 1024 * 1024;
 /// Number of kills in each repeat, alternating between a chunkserver and the leading master.
 const KILLS: usize = 4;
 const DOWNTIME: Duration = Duration::from_secs(2);
@@ -52,7 +53,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
         done.with_context(|| format!("SEED={seed}"))?;
     }
     mounts.into_iter().flatten().try_for_each(LocalMount::unmount)?;
-    cluster.stop_all()
+    health::finish(&mut cluster).await
 }
 
 async fn run_round(

@@ -7,6 +7,7 @@ use super::disk::LoopDisk;
 use super::faults::wait_for_problem;
 use super::load::{block, put_blocks};
 use super::outcome::Outcome;
+use crate::health;
 use crate::timeline::{self, MarkKind};
 use anyhow::{Context, bail, ensure};
 use client::{Client, Error};
@@ -131,7 +132,7 @@ async fn run_round(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyh
     verify(&client, deleted..acked).await?;
     let (made, names_after) = check_masters_on_full_disk(&client, &mut cluster, disk.path()).await?;
     verify(&client, deleted..acked).await.context("after the masters had no room")?;
-    cluster.stop_all()?;
+    health::finish(&mut cluster).await?;
     outcome.count("files verified, before and after a restart on the full disk", acked);
     outcome.add_wait_after_fault("refusals", refused_after);
     outcome.add_wait_after_fault("room again", writable_after);

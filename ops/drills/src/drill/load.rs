@@ -183,6 +183,12 @@ pub struct Load {
     tasks: Vec<JoinHandle<anyhow::Result<()>>>,
 }
 
+impl Drop for Load {
+    fn drop(&mut self) {
+        self.tasks.iter().for_each(JoinHandle::abort);
+    }
+}
+
 /// Builds a record that starts with `client` and `n`, followed by pseudo-random bytes seeded with both.
 pub fn record_of(client: u64, n: u64, len: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(len);
@@ -309,8 +315,10 @@ impl Load {
     async fn end_clients(&mut self) -> anyhow::Result<()> {
         self.state.stop.store(true, Ordering::Relaxed);
         let mut first: anyhow::Result<()> = Ok(());
-        for task in std::mem::take(&mut self.tasks) {
-            match task.await? {
+        while let Some(task) = self.tasks.first_mut() {
+            let ended = task.await;
+            self.tasks.remove(0);
+            match ended? {
                 Err(error) if !error.is::<client::Error>() => return Err(error),
                 ended => first = first.and(ended),
             }
@@ -348,8 +356,10 @@ impl Load {
             side.time = time.saturating_sub(side.longest);
         }
         let acked = self.state.acked.lock().expect("never poisoned").clone();
+        let state = self.state.clone();
+        drop(self);
         // All tasks have ended, so this is the last reference.
-        let state = Arc::into_inner(self.state).context("the load goes on")?;
+        let state = Arc::into_inner(state).context("the load goes on")?;
         let errors = state.errors.into_inner().expect("never poisoned");
         Ok(Report { percent_during_fault: during_fault, op_stats, acked, registers: state.registers, errors })
     }

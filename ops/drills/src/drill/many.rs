@@ -5,6 +5,7 @@ use super::crowd::{resident_bytes, server_pids};
 use super::faults::wait_until_repaired;
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader};
+use crate::health;
 use crate::timeline::Operation;
 use anyhow::{Context, ensure};
 use client::{Client, Config};
@@ -110,7 +111,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     for round in 0..setup.repeats {
         run_round(&mut cluster, round, outcome).await?;
     }
-    cluster.stop_all()
+    health::finish(&mut cluster).await
 }
 
 fn memory_of(cluster: &Cluster) -> anyhow::Result<Vec<(String, u64)>> {

@@ -5,6 +5,7 @@ use super::disk::LoopDisk;
 use super::many::for_each_file;
 use super::outcome::Outcome;
 use super::{POWER_LOSS_DISK_BYTES, Setup};
+use crate::health;
 use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
 use client::Client;
@@ -57,7 +58,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     let mut cluster = Cluster::open(&setup.home.join("cluster"), &spec, setup.binary)?;
     spec.names().iter().try_for_each(|name| disk.move_data_here(&cluster, name))?;
     cluster.start_all()?;
-    let client = cluster.wait_until_healthy().await?;
+    let client = health::begin(&mut cluster).await?;
     for directory in 0..DIRECTORIES {
         client.mkdir(format!("/{directory}").as_bytes(), false, 0o755).await?;
     }
@@ -73,7 +74,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
         let power = (round % 2 == 0).then_some(&disk);
         run_round(&mut cluster, power, &model, outcome).await.with_context(|| format!("round {round}"))?;
     }
-    cluster.stop_all()
+    health::finish(&mut cluster).await
 }
 
 async fn run_round(

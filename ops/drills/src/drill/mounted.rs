@@ -6,6 +6,7 @@ use super::faults::wait_until_repaired;
 use super::load::{fill_seeded, seeded_bytes};
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader};
+use crate::health;
 use crate::timeline::Operation;
 use anyhow::{Context, bail};
 use client::Client;
@@ -17,6 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::task::JoinHandle;
 
 /// A test program's workload: it writes blocks one after another and then starts again at the beginning. It
 /// calls `fdatasync` after every `sync_every` blocks, and with `reopens` it also closes and opens the file
@@ -27,12 +29,27 @@ struct WritePattern {
     sync_every: u64,
     blocks: u64,
     reopens: bool,
+    /// The pause after each block.
+    pause: Duration,
 }
 
-const PROGRAMS: [WritePattern; 3] = [
-    WritePattern { name: "4k", block_bytes: 4096, sync_every: 1, blocks: 1024, reopens: false },
-    WritePattern { name: "1m", block_bytes: 1024 * 1024, sync_every: 16, blocks: 128, reopens: false },
-    WritePattern { name: "closed", block_bytes: 1024 * 1024, sync_every: 8, blocks: 96, reopens: true },
+const SMALL: WritePattern = WritePattern {
+    name: "4k",
+    block_bytes: 4096,
+    sync_every: 1,
+    blocks: 1024,
+    reopens: false,
+    pause: Duration::ZERO,
+};
+const LARGE: WritePattern =
+    WritePattern { name: "1m", block_bytes: 1 << 20, sync_every: 16, blocks: 128, ..SMALL };
+const CLOSED: WritePattern =
+    WritePattern { name: "closed", sync_every: 8, blocks: 96, reopens: true, ..LARGE };
+const PROGRAMS: [WritePattern; 3] = [SMALL, LARGE, CLOSED];
+/// The programs for a cluster that others use.
+const LIGHT_PROGRAMS: [WritePattern; 2] = [
+    WritePattern { pause: Duration::from_millis(200), ..SMALL },
+    WritePattern { block_bytes: 128 << 10, sync_every: 1, pause: Duration::from_secs(1), ..CLOSED },
 ];
 
 impl WritePattern {
@@ -124,6 +141,7 @@ fn write(
             file.sync_all()?;
             return Ok(seen);
         }
+        std::thread::sleep(program.pause);
     }
 }
 
@@ -183,6 +201,58 @@ async fn verify(client: &Client, path: &[u8], program: &WritePattern, written: u
     Ok(slots)
 }
 
+/// Programs that write a little through a mount, until they are stopped or dropped.
+pub(super) struct MountLoad {
+    phase: Arc<AtomicU8>,
+    writers: Vec<JoinHandle<anyhow::Result<WriterResult>>>,
+}
+
+impl MountLoad {
+    /// Starts the programs in an existing directory of a mount.
+    pub fn start(dir: &Path) -> MountLoad {
+        let phase = Arc::new(AtomicU8::new(PHASE_BEFORE_FAULT));
+        let start = |program: &'static WritePattern| {
+            let path = dir.join(program.name);
+            let phase = phase.clone();
+            tokio::task::spawn_blocking(move || {
+                let written = write(&path, program, &phase, &Progress::default());
+                written.with_context(|| format!("write {}", path.display()))
+            })
+        };
+        MountLoad { writers: LIGHT_PROGRAMS.iter().map(start).collect(), phase }
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.writers.iter().any(JoinHandle::is_finished)
+    }
+
+    /// Returns the number of blocks that each program has written.
+    pub async fn stop(mut self) -> anyhow::Result<Vec<u64>> {
+        self.phase.store(PHASE_STOPPED, Ordering::Relaxed);
+        let mut written = vec![];
+        for writer in &mut self.writers {
+            written.push(writer.await??.blocks_written);
+        }
+        Ok(written)
+    }
+
+    /// Reads the files in the cluster's directory `dir`, past the mount's cache. Returns the number of blocks.
+    pub async fn verify(client: &Client, dir: &[u8], written: &[u64]) -> anyhow::Result<u64> {
+        let mut blocks = 0;
+        for (program, written) in LIGHT_PROGRAMS.iter().zip(written) {
+            blocks +=
+                verify(client, &[dir, b"/", program.name.as_bytes()].concat(), program, *written).await?;
+        }
+        Ok(blocks)
+    }
+}
+
+impl Drop for MountLoad {
+    fn drop(&mut self) {
+        self.phase.store(PHASE_STOPPED, Ordering::Relaxed);
+    }
+}
+
 /// Runs all repeats on one cluster.
 pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let (mut cluster, _) = setup.start(&setup.home.join("cluster"), &Spec::small(3, 4)).await?;
@@ -199,7 +269,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
             second.unmount()?;
         }
     }
-    cluster.stop_all()
+    health::finish(&mut cluster).await
 }
 
 async fn run_round(

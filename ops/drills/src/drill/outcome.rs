@@ -1,10 +1,11 @@
 //! The results of a drill, and their output as text or JSON.
 
-pub(super) mod verdict;
+pub(crate) mod verdict;
 
 use super::Drill;
 use super::faults::DrillKind;
 use super::load::{ERRORS_LABEL, LINEARIZABLE_LABEL, OpStats};
+use crate::soak::Summary;
 use crate::timeline::{self, PAUSE_MIN, Timeline};
 use common::wire::health::events::Event;
 use common_pages::units::format_time;
@@ -49,14 +50,14 @@ pub struct Outcome {
     pub(super) drill: &'static Drill,
     pub(super) repeats: u32,
     /// A short description of the cluster.
-    pub(super) cluster: String,
+    pub(crate) cluster: String,
     /// The verdict and its reason, if the drill has not passed.
     failure: Option<(Verdict, String)>,
     /// What is known about the data, if the drill has not passed.
     data: Option<DataFinding>,
     pub(super) timeline: Timeline,
     /// The entries of the masters' event log during the drill.
-    pub(super) events: Vec<Event>,
+    pub(crate) events: Vec<Event>,
     pub(super) waits: BTreeMap<&'static str, WaitStats>,
     /// Time from the start of all servers until all stores had a lease.
     pub(super) recovery_times: Vec<Duration>,
@@ -64,11 +65,13 @@ pub struct Outcome {
     pub(super) repair_times: Vec<Duration>,
     counters: BTreeMap<&'static str, u64>,
     /// Further results as free text.
-    pub(super) notes: Vec<String>,
+    pub(crate) notes: Vec<String>,
+    /// What a soak has done and measured.
+    pub(crate) soak: Option<Summary>,
 }
 
 impl Outcome {
-    pub(super) fn new(drill: &'static Drill, repeats: u32) -> Outcome {
+    pub(crate) fn new(drill: &'static Drill, repeats: u32) -> Outcome {
         Outcome {
             drill,
             repeats,
@@ -82,6 +85,7 @@ impl Outcome {
             repair_times: vec![],
             counters: BTreeMap::new(),
             notes: vec![],
+            soak: None,
         }
     }
 
@@ -110,15 +114,22 @@ impl Outcome {
         self.waits.entry(kind).or_default().load_percents.push(percent);
     }
 
-    pub(super) fn count(&mut self, what: &'static str, more: u64) {
+    pub(crate) fn count(&mut self, what: &'static str, more: u64) {
         *self.counters.entry(what).or_default() += more;
     }
 
     /// Stops recording the timeline, and stores the drill's verdict. `left` follows the text of an error.
-    pub(super) fn finish(self, done: anyhow::Result<()>, left: &str) -> Outcome {
+    pub(crate) fn finish(self, done: anyhow::Result<()>, left: &str) -> Outcome {
         let data = done.as_ref().err().and_then(|error| error.downcast_ref::<DataFinding>()).copied();
         let failure = done.err().map(|error| (Verdict::of_error(&error), format!("{error:#}{left}")));
         Outcome { failure, data, timeline: timeline::end(), ..self }
+    }
+
+    /// The outcome of a drill that goes on, with the timeline until now. `found` says what has failed so far.
+    pub(crate) fn so_far(self, found: Option<String>) -> Outcome {
+        let unfinished = "no check has failed so far; the drill still runs, or was killed after this report";
+        let failure = found.map_or((Verdict::Unfinished, unfinished.into()), |why| (Verdict::Failed, why));
+        Outcome { failure: Some(failure), timeline: timeline::so_far(), ..self }
     }
 
     /// The outcome of a drill that could not even begin.
@@ -133,6 +144,7 @@ impl Outcome {
             None if self.counters.contains_key(ERRORS_LABEL) || !self.standstills().is_empty() => {
                 Verdict::PassedWithWarnings
             }
+            None if !self.timeline.unrecovered().is_empty() => Verdict::PassedWithWarnings,
             None => Verdict::Passed,
         }
     }
@@ -157,7 +169,18 @@ impl Outcome {
             None if self.drill.errors_allowed() => String::new(),
             None => ", and no client saw an unexpected error".into(),
         };
-        format!("all acknowledged data is there once and unchanged{errors}; {}", self.describe_waits())
+        let unrecovered = match self.timeline.unrecovered().join("; ") {
+            problems if problems.is_empty() => problems,
+            problems => format!("; the cluster has not recovered: {problems}"),
+        };
+        let waits = self.describe_waits();
+        format!("all acknowledged data is there once and unchanged{errors}; {waits}{unrecovered}")
+    }
+
+    /// The cluster's health before and after the drill, as far as it is known, each with its label.
+    pub(super) fn health_facts(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let known = ["Health before", "Health after"].into_iter().zip(self.timeline.health());
+        known.filter_map(|(label, health)| Some((label, health?.to_string())))
     }
 
     /// Whether data was lost, in words.
@@ -168,6 +191,7 @@ impl Outcome {
                 "no data was lost: all acknowledged files and records were read back"
             }
             None if self.failure.is_none() => "no data was lost",
+            None if self.verdict() == Verdict::Unfinished => "no loss of data has been found so far",
             None if self.timeline.counts().is_empty() && self.verdict() == Verdict::CouldNotRun => {
                 "the drill has not verified any data"
             }
@@ -196,13 +220,17 @@ impl Outcome {
             ),
             Some(only) if pauses.len() == 1 => format!("there was one pause, of {}", format_seconds(only)),
             Some(longest) => {
-                format!("the longest of {} pauses took {}", pauses.len(), format_seconds(longest))
+                format!(
+                    "the longest of {} pauses took {}",
+                    self.timeline.pause_count(),
+                    format_seconds(longest)
+                )
             }
         }
     }
 
     /// One line of text for each counter.
-    pub(super) fn counter_lines(&self) -> Vec<String> {
+    pub(crate) fn counter_lines(&self) -> Vec<String> {
         let words = |what| {
             if what == LINEARIZABLE_LABEL {
                 "reads and writes of shared blocks in a consistent order"
@@ -247,6 +275,8 @@ impl Outcome {
             }
         }
         self.notes.iter().for_each(|note| line(note.clone()));
+        self.soak.iter().flat_map(Summary::lines).for_each(&mut line);
+        self.health_facts().for_each(|(label, health)| line(format!("{}: {health}", label.to_lowercase())));
         let last_line = format!("{}: {}\n", self.verdict().text(), self.reason());
         if self.failure.is_some() {
             if self.timeline.longest_wait() >= PAUSE_MIN {
@@ -257,6 +287,8 @@ impl Outcome {
         }
         let errors = if self.drill.errors_allowed() {
             "errors allowed".into()
+        } else if self.soak.is_some() {
+            "unexplained errors 0".into()
         } else {
             format!("errors {}", self.counters.get(ERRORS_LABEL).unwrap_or(&0))
         };
@@ -287,6 +319,7 @@ impl Outcome {
             .standstills()
             .iter()
             .map(|time| json!({"at_ms": ms(time.start), "ms": ms(time.end - time.start)}));
+        let [before, after] = self.timeline.health().map(|health| health.map(|health| health.lines()));
         let damaged = self.failure.is_none().then_some(0);
         json!({
             "passed": self.failure.is_none(), "reason": self.reason(), "pauses": Vec::from_iter(pauses),
@@ -294,13 +327,14 @@ impl Outcome {
             "drill": self.drill.name, "repeats": self.repeats, "gap_ms": gaps, "counts": self.counters,
             "healthy_ms": spread_of(&self.recovery_times), "all_members_ms": spread_of(&self.repair_times),
             "notes": self.notes, "lost": damaged, "duplicated": damaged, "corrupt": damaged,
+            "health_before": before, "health_after": after, "soak": self.soak.as_ref().map(Summary::json),
         })
         .to_string()
     }
 }
 
 /// Formats a duration in seconds.
-pub(super) fn format_seconds(time: Duration) -> String {
+pub(crate) fn format_seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }
 

@@ -4,7 +4,7 @@ mod story;
 
 use super::outcome::verdict::Verdict;
 use super::outcome::{Outcome, format_seconds};
-use crate::timeline::{MarkKind, PAUSE_MIN, TIME_SLOT};
+use crate::timeline::{FIRST_TIME_SLOT, MarkKind, PAUSE_MIN};
 use common::problem::ProblemCode;
 use common::wire::health::events::{Event, EventKind};
 use common_pages::chart::{Chart, Line, Mark};
@@ -17,6 +17,7 @@ use story::{Story, TimelineRow};
 
 /// Maximum number of points in a line of the chart.
 const CHART_POINTS_MAX: usize = 300;
+const CHART_MARKS_MAX: usize = 200;
 /// Minimum number of operations per point of the chart. Fewer would mostly show noise.
 const OPS_PER_POINT_MIN: usize = 40;
 /// Maximum number of rows in the table below the timeline.
@@ -51,7 +52,7 @@ fn drill_section(outcome: &Outcome) -> Markup {
     ];
     let state = match outcome.verdict() {
         Verdict::Passed => "safe",
-        Verdict::PassedWithWarnings | Verdict::CouldNotRun => "reduced",
+        Verdict::PassedWithWarnings | Verdict::Unfinished | Verdict::CouldNotRun => "reduced",
         Verdict::Failed => "at-risk",
     };
     html! {
@@ -61,11 +62,17 @@ fn drill_section(outcome: &Outcome) -> Markup {
             p.item { (capitalized(&outcome.reason())) "." }
             p.item { (capitalized(outcome.describe_data())) "." }
             (definition_list(&about))
+            @for (label, health) in outcome.health_facts() { p.item { b { (label) ": " } (health) } }
         }
+        @if let Some(soak) = &outcome.soak { (soak) }
         section.timeline {
             h2 { "Timeline" }
-            @if timeline.length() >= TIME_SLOT { (chart(outcome, &story)) }
-            (rows_table(&story.rows))
+            @if outcome.soak.is_some() {
+                details { summary { "The latest steps, events and pauses" } (rows_table(latest(&story.rows))) }
+            } @else {
+                @if timeline.length() >= FIRST_TIME_SLOT { (chart(outcome, &story)) }
+                (rows_table(&story.rows))
+            }
             @if let Some(longest) = story.other_pauses.first() {
                 details {
                     summary {
@@ -88,6 +95,19 @@ fn drill_section(outcome: &Outcome) -> Markup {
                 section { h2 { "Checks" } ul { @for line in &checks { li.item { (line) } } } }
             }
         }
+    }
+}
+
+fn latest(rows: &[TimelineRow]) -> &[TimelineRow] {
+    &rows[rows.len().saturating_sub(ROWS_MAX)..]
+}
+
+/// A moment of a drill, on an axis that ends at `end`.
+pub(crate) fn tick_label(at: Duration, end: Duration) -> String {
+    match end.as_secs() {
+        0..600 => format_seconds(at),
+        600..18_000 => format!("{:.0} min", at.as_secs_f64() / 60.0),
+        _ => format!("{:.1} h", at.as_secs_f64() / 3600.0),
     }
 }
 
@@ -165,18 +185,19 @@ fn story_of(outcome: &Outcome) -> Story {
 
 fn chart(outcome: &Outcome, story: &Story) -> Chart {
     let counts = outcome.timeline.counts();
+    let time_slot = outcome.timeline.time_slot();
     let marked = || story.other_pauses.iter().chain(&story.rows).filter(|row| row.kind != "event");
-    let last_mark = marked().map(|row| (row.to.as_millis() / TIME_SLOT.as_millis()) as usize + 1);
+    let last_mark = marked().map(|row| outcome.timeline.slot_of(row.to) + 1);
     let slots = counts.values().map(Vec::len).chain(last_mark).max().unwrap_or(1);
     let operations = counts.values().flatten().map(|count| *count as usize).sum::<usize>().max(1);
     let in_a_point = slots
         .div_ceil(CHART_POINTS_MAX)
         .max((OPS_PER_POINT_MIN * slots).div_ceil(operations).min(slots / 10));
     let points = slots.div_ceil(in_a_point);
-    let step = TIME_SLOT * in_a_point as u32;
+    let step = time_slot * in_a_point as u32;
     let line = |(kind, counts): (&&str, &Vec<u32>)| {
         let rate = |slots: &[u32]| {
-            Some(f64::from(slots.iter().sum::<u32>()) / (TIME_SLOT * slots.len() as u32).as_secs_f64())
+            Some(f64::from(slots.iter().sum::<u32>()) / (time_slot * slots.len() as u32).as_secs_f64())
         };
         // Each value is plotted at the end of its period.
         let values = [None]
@@ -201,8 +222,9 @@ fn chart(outcome: &Outcome, story: &Story) -> Chart {
             .filter(|(_, counts)| counts.iter().sum::<u32>() as usize * in_a_point >= counts.len())
             .map(line)
             .collect(),
-        marks: marked().map(mark).collect(),
-        ticks: (0..=4).map(|n| format_seconds(end * n / 4)).collect(),
+        // More marks would hide the lines.
+        marks: if marked().count() > CHART_MARKS_MAX { vec![] } else { marked().map(mark).collect() },
+        ticks: (0..=4).map(|n| tick_label(end * n / 4, end)).collect(),
         is_logarithmic: true,
     }
 }

@@ -3,6 +3,7 @@
 
 use super::Setup;
 use super::outcome::Outcome;
+use crate::health;
 use crate::timeline::{self, MarkKind, Operation};
 use anyhow::{Context, Result, bail, ensure};
 use client::Client;
@@ -65,7 +66,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> Result<()> {
         let done = run_round(setup, &mut first, &client, &format!("/data{round}"), outcome).await;
         done.with_context(|| format!("round {round}"))?;
     }
-    first.stop_all().and(second.stop_all())
+    health::finish(&mut first).await.and(health::finish(&mut second).await)
 }
 
 fn command(setup: Setup<'_>, line: &str) -> Command {

@@ -8,6 +8,7 @@ use super::faults::wait_until_repaired;
 use super::many::{create_until_stopped, for_each_file};
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader};
+use crate::health;
 use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
 use client::{Client, Config};
@@ -164,7 +165,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     for round in 0..setup.repeats {
         run_round(&mut cluster, outcome).await.with_context(|| format!("round {round}"))?;
     }
-    cluster.stop_all()
+    health::finish(&mut cluster).await
 }
 
 async fn run_round(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()> {

@@ -4,6 +4,7 @@
 use super::load::{key_of, record_of};
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report};
+use crate::health;
 use crate::timeline::{self, Operation};
 use anyhow::{Context, bail};
 use client::{Client, Config};
@@ -68,7 +69,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     let took = began.elapsed();
     results.iter().for_each(|(_, longest)| outcome.add_wait_after_fault("appends", *longest));
     let acked = verify(&cluster.wait_until_healthy().await?, &results).await?;
-    cluster.stop_all()?;
+    health::finish(&mut cluster).await?;
     outcome.count("records acknowledged, each found once and nothing else", acked);
     outcome.count("primaries killed", primaries_killed);
     outcome.count("leaders killed", leaders_killed);

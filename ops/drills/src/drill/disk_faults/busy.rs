@@ -7,6 +7,7 @@ use super::VICTIM;
 use crate::drill::disk::servers::ServerDisks;
 use crate::drill::faults::{DrillKind, wait_until_repaired};
 use crate::drill::{DiskOptions, LoopDisk, Outcome, REPAIR_TIMEOUT, Setup, store_of};
+use crate::health;
 use crate::timeline::{self, MarkKind};
 use anyhow::{Context, ensure};
 use client::{Client, Config, Policy};
@@ -57,7 +58,7 @@ pub(in crate::drill) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> an
         cluster.start_all()?;
         run_round(&mut cluster, disks.all(), outcome).await.with_context(|| format!("round {round}"))?;
 
-        cluster.stop_all()?;
+        health::finish(&mut cluster).await?;
         drop(disks);
         std::fs::remove_dir_all(&home).with_context(|| format!("remove {}", home.display()))?;
     }
@@ -65,7 +66,7 @@ pub(in crate::drill) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> an
 }
 
 async fn run_round(cluster: &mut Cluster, disks: &[LoopDisk], outcome: &mut Outcome) -> anyhow::Result<()> {
-    cluster.wait_until_healthy().await?;
+    health::begin(cluster).await?;
     let victim = store_of(cluster, VICTIM)?;
     // All reads must pass through the stores, like those of other hosts.
     let config = Config { reads_here: false, ..cluster.client_config()? };

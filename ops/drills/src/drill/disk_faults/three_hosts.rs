@@ -6,6 +6,7 @@ use crate::drill::faults::wait_until_repaired;
 use crate::drill::load::{self, Load, LoadPlan, PutPattern, block, put_blocks};
 use crate::drill::outcome::Outcome;
 use crate::drill::{REPAIR_TIMEOUT, Setup, WARM_UP};
+use crate::health;
 use crate::timeline::{self, MarkKind};
 use anyhow::{Context, ensure};
 use client::{Absence, Client, PartKind, RepairOutlook};
@@ -37,7 +38,7 @@ pub(in crate::drill) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> an
 
 async fn run_round(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let mut cluster = new_cluster(home, setup)?;
-    let client = cluster.wait_until_healthy().await?;
+    let client = health::begin(&mut cluster).await?;
     wait_for_six_disks(&client).await?;
     let files = fill(&client).await.context("fill the cluster")?;
     let trash = fill_trash(&client).await.context("fill the trash")?;
@@ -67,7 +68,7 @@ async fn run_round(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyh
     }
     outcome.count("files verified", files);
     outcome.count("files restored from the trash", DELETED_FILES);
-    cluster.stop_all()
+    health::finish(&mut cluster).await
 }
 
 fn path(n: u64) -> Vec<u8> {

@@ -7,6 +7,7 @@ use crate::drill::load::seeded_bytes;
 use crate::drill::outcome::verdict::DataFinding;
 use crate::drill::{DiskOptions, LEADER_GRACE, LoopDisk, Outcome, Setup, unprompted_events};
 use crate::hard_disk::HardDisk;
+use crate::health;
 use crate::timeline::{self, MarkKind, Operation};
 use anyhow::{Context, anyhow, ensure};
 use client::{Client, Config};
@@ -31,7 +32,7 @@ const LINKS: LinkRates = LinkRates { host_mbit: 100, trunk_mbit: 200 };
 const STREAMS_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::drill) enum Bottleneck {
+pub(crate) enum Bottleneck {
     Links,
     Disks,
 }
@@ -50,7 +51,7 @@ pub(in crate::drill) async fn run(
     let mut cluster = Cluster::open_on(&setup.home.join("cluster"), &spec, setup.binary, net)?;
     disks.move_data_here(&cluster)?;
     cluster.start_all()?;
-    let admin = cluster.wait_until_healthy().await?;
+    let admin = health::begin(&mut cluster).await?;
     tokio::time::sleep(LEADER_GRACE).await;
 
     for round in 0..setup.repeats {
@@ -58,7 +59,7 @@ pub(in crate::drill) async fn run(
     }
     outcome.notes.push("no lease or replica lost".into());
     outcome.events = unprompted_events(&admin).await?;
-    cluster.stop_all()
+    health::finish(&mut cluster).await
 }
 
 fn slow_volumes(spec: &Spec, setup: Setup<'_>) -> anyhow::Result<ServerDisks> {

@@ -12,6 +12,7 @@ use super::{HEALTH_REPORT_TIMEOUT, wait_until_repaired};
 use crate::drill::load::{self, Load, LoadPlan, PutPattern, Report};
 use crate::drill::outcome::format_seconds;
 use crate::drill::{LEADER_GRACE, Outcome, Setup, leader, store_of, unprompted_events};
+use crate::health;
 use crate::timeline::{self, MarkKind};
 use anyhow::{Context, ensure};
 use client::{Client, Config};
@@ -44,10 +45,10 @@ const FLAPS: u32 = 4;
 /// How long a flapping link keeps each state after the masters have noticed it.
 const FLAP_HOLD_TIME: Duration = Duration::from_secs(3);
 /// Every server has more descriptors open than this.
-const DESCRIPTORS_MAX: u64 = 8;
+pub(crate) const DESCRIPTORS_MAX: u64 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::drill) enum SickFault {
+pub(crate) enum SickFault {
     ClosedPort,
     WrongMtu,
     ClientMissesServer,
@@ -80,7 +81,7 @@ pub(in crate::drill) async fn run(
         }
         cluster.start_all()?;
 
-        let client = cluster.wait_until_healthy().await?;
+        let client = health::begin(&mut cluster).await?;
         // Direct reads of the stores' files would bypass the network.
         let config = Config { rack: VICTIM_RACK.into(), reads_here: false, ..cluster.client_config()? };
         let store = store_of(&cluster, VICTIM)?;
@@ -96,7 +97,7 @@ pub(in crate::drill) async fn run(
         };
         round.run(fault, config, number).await.with_context(|| format!("round {number}"))?;
 
-        cluster.stop_all()?;
+        health::finish(&mut cluster).await?;
         net = cluster.net.take().expect("the cluster was opened on a network");
         std::fs::remove_dir_all(&dir).with_context(|| format!("remove {}", dir.display()))?;
     }
@@ -316,7 +317,7 @@ impl Round<'_> {
 }
 
 /// Sets a server's soft limit on open files, and returns the former one. `None` means no limit.
-fn limit_descriptors(pid: u32, current: Option<u64>) -> anyhow::Result<Option<u64>> {
+pub(crate) fn limit_descriptors(pid: u32, current: Option<u64>) -> anyhow::Result<Option<u64>> {
     let process = pid.try_into().ok().and_then(Pid::from_raw).with_context(|| format!("no process {pid}"))?;
     // The server has inherited its hard limit from this process.
     let limit = Rlimit { current, ..getrlimit(Resource::Nofile) };

@@ -6,6 +6,7 @@ mod core_share;
 use crate::drill::many::make_files;
 use crate::drill::outcome::verdict::DataFinding;
 use crate::drill::{Outcome, Setup, leader};
+use crate::health;
 use crate::timeline::{self, MarkKind, Operation};
 use anyhow::{Context, anyhow, ensure};
 use client::{Client, Config};
@@ -47,7 +48,7 @@ pub(in crate::drill) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> an
     outcome
         .notes
         .push(format!("{CREATORS} clients and {LISTERS} listings; no lease, lock or leader lost to them"));
-    cluster.stop_all()
+    health::finish(&mut cluster).await
 }
 
 struct Stampede<'a> {

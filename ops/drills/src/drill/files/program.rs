@@ -66,7 +66,7 @@ pub struct Program {
 }
 
 /// Returns an error with the first difference between two contents.
-fn check_equal(found: &[u8], wanted: &[u8]) -> anyhow::Result<()> {
+pub fn check_equal(found: &[u8], wanted: &[u8]) -> anyhow::Result<()> {
     let first = found.iter().zip(wanted).position(|(one, other)| one != other);
     ensure!(
         found == wanted,

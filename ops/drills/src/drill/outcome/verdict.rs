@@ -10,10 +10,13 @@ use std::path::Path;
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::drill) enum Verdict {
+pub(crate) enum Verdict {
     Passed,
-    /// The data is intact, but operations have failed, or all writes have stood still.
+    /// The data is intact, but operations have failed, all writes have stood still, or the cluster has not
+    /// recovered.
     PassedWithWarnings,
+    /// A report was written while the drill ran, and no check had failed until then.
+    Unfinished,
     Failed,
     CouldNotRun,
 }
@@ -27,6 +30,7 @@ impl Verdict {
         match self {
             Verdict::Passed => "passed",
             Verdict::PassedWithWarnings => "passed with warnings",
+            Verdict::Unfinished => "unfinished",
             Verdict::Failed => "failed",
             Verdict::CouldNotRun => "could not run",
         }
@@ -35,7 +39,7 @@ impl Verdict {
 
 /// What a drill that has not passed knows about the acknowledged data, as the context of its error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::drill) enum DataFinding {
+pub(crate) enum DataFinding {
     Intact,
     Damaged,
 }
@@ -50,7 +54,7 @@ impl fmt::Display for DataFinding {
 }
 
 /// Marks an error with `CannotRun` if the drill's cluster has never started, or the disk of `dir` is full.
-pub(in crate::drill) fn classify(error: anyhow::Error, dir: &Path, has_started: bool) -> anyhow::Error {
+pub(crate) fn classify(error: anyhow::Error, dir: &Path, has_started: bool) -> anyhow::Error {
     if (!has_started || may_come_from_full_disk(&error))
         && let Ok(disk) = rustix::fs::statvfs(dir)
         && disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN
