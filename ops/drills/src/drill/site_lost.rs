@@ -137,9 +137,12 @@ async fn run_round(
     let promoted_after = lost_at.elapsed();
     let copied = steps_in(second, &early).await?;
     second.mkdir(late.as_bytes(), false, 0o755).await?;
+    // Programs must stop before the way back. Until then, a client reports its appends up to a second later.
+    let program = Client::open_cluster(setup.home.join("second")).await?;
     for step in 0..STEPS_AT_SECOND_SITE {
-        take_step(second, &late, step).await?;
+        take_step(&program, &late, step).await?;
     }
+    program.close().await;
 
     first.start_all()?;
     let client = first.wait_until_healthy().await?;
