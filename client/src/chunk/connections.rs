@@ -52,7 +52,7 @@ type ConnSlot = Arc<tokio::sync::Mutex<Option<Conn>>>;
 struct KnownStore {
     addr: String,
     rack: String,
-    /// Who must answer at the address. Another disk of the same server can get the port, and would answer a read
+    /// Who must answer at the address. The server may have got another disk for that port, which would answer a read
     /// of a strip with its own strip.
     expected: Expected,
     is_suspected_by_masters: bool,

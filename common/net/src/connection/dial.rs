@@ -46,7 +46,7 @@ pub(crate) struct EstablishedConn {
     pub identity: PeerIdentity,
     /// Whether the connection is an unencrypted unix socket.
     pub is_local: bool,
-    /// The store that the greeting names. Masters, new stores and those of earlier builds name none.
+    /// The store that the greeting names. Masters, and stores of earlier builds, name none.
     pub store: Option<StoreId>,
 }
 
