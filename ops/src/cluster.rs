@@ -48,7 +48,8 @@ const KILLED_WITHIN: Duration = Duration::from_secs(1);
 const LOCK_TIMEOUT: Duration = Duration::from_millis(300);
 /// The lock file of the process that runs the cluster. It contains the pid.
 const LOCK_FILE: &str = "up.lock";
-const STOP_WITHIN: Duration = Duration::from_secs(15);
+/// A server that is asked to stop is killed after this time.
+pub const STOP_WITHIN: Duration = Duration::from_secs(15);
 
 /// Description of a new cluster.
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 use super::means::Means;
 use serde::{Deserialize, Serialize};
 
-/// Who causes an action.
+/// Whether an action is an injected fault, a procedure of the administrator, or a burst of load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Family {
     Fault,

@@ -12,7 +12,7 @@ use crate::drill::faults::{HEALTH_REPORT_TIMEOUT, throttle_process};
 use crate::timeline;
 use anyhow::{Context, anyhow, ensure};
 use common::problem::ProblemCode::{self, *};
-use ops::cluster::signal;
+use ops::cluster::{STOP_WITHIN, signal};
 use ops::net::Net;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -23,8 +23,6 @@ use std::time::Duration;
 /// What health may say of a master or a store that does not work.
 const MASTER_SIGNS: &[ProblemCode] = &[MasterDown, MasterBehind];
 pub(super) const STORE_SIGNS: &[ProblemCode] = &[StoreDown, DiskFailed];
-/// How long systemd waits for a server that is asked to stop, before it kills it.
-const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What has become of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,7 +126,7 @@ impl<'a> Scene<'a> {
     pub fn stop(&self, servers: &[ServiceId]) -> anyhow::Result<Hold<'a>> {
         let hold = self.run.site.services.hold(servers);
         hold.signal("TERM")?;
-        self.wait_for_end(&hold, STOP_TIMEOUT);
+        self.wait_for_end(&hold, STOP_WITHIN);
         self.kill(servers)
     }
 
