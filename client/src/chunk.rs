@@ -209,11 +209,20 @@ impl ChunkIo {
     }
 
     pub async fn conn(&self, store: StoreId, class: ConnClass) -> std::result::Result<Conn, NetError> {
-        if self.conns.may_have_moved(store, class) {
-            // Without an answer of the masters, the known address is tried.
-            self.masters.within(ADDRESS_LOOKUP_TIMEOUT, self.refresh_addresses()).boxed().await;
+        let mut may_have_moved = self.conns.may_have_moved(store, class);
+        loop {
+            if may_have_moved {
+                // Without an answer of the masters, the known address is tried.
+                self.masters.within(ADDRESS_LOOKUP_TIMEOUT, self.refresh_addresses()).boxed().await;
+            }
+            let conn = self.conns.connection(self.masters.cluster(), store, class).await;
+            let has_other_store =
+                matches!(&conn, Err(NetError::Refused { refusal, .. }) if refusal.code == Code::NoSuchStore);
+            if may_have_moved || !has_other_store || !self.conns.begin_address_lookup(store) {
+                return conn;
+            }
+            may_have_moved = true;
         }
-        self.conns.connection(self.masters.cluster(), store, class).await
     }
 
     /// Opens a connection that a request will soon need. After a failure, that request tries again.

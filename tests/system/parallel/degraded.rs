@@ -8,6 +8,7 @@ use crate::support::wait::until;
 use client::{Client, Config};
 use common::wire::ChunkConfig;
 use futures::{StreamExt, TryStreamExt};
+use ops::cluster::{Security, Spec};
 use ops::erasure;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -87,5 +88,45 @@ fn a_degraded_stream_decodes_at_the_client_until_its_chunk_changes() {
         erasure::wait_for_chunks(&c.client, FILE.as_bytes(), is_done).await.unwrap();
         let rest = rest.try_collect::<Vec<_>>().await.unwrap().concat();
         assert!([&first[..], &rest[..]].concat() == data, "without {down:?}");
+    });
+}
+
+/// Without certificates, only the greeting tells the stores apart. So it is with two disks of one server, too.
+#[test]
+fn a_client_with_old_addresses_does_not_take_one_strip_for_another() {
+    let mut c = TestCluster::start_by(&cairn(), Spec { security: Security::Open, ..erasure::spec(1) });
+    let data = seeded(5 * MIB, 1);
+    let chunk = c.runtime.block_on(async {
+        c.client.write(FILE, &data).await.unwrap();
+        code(&c.client, FILE).await.remove(0)
+    });
+    let servers = erasure::servers(&c.cluster, &chunk).unwrap();
+    let stores_in_order = |c: &TestCluster| {
+        let stores = c.runtime.block_on(c.client.admin().stores()).unwrap();
+        [0, 1, 2].map(|at| stores.iter().find(|info| info.store == chunk.members[at]).unwrap().clone())
+    };
+    c.cluster.kill(&servers[0]).unwrap();
+    until("the killed store is up", || !stores_in_order(&c)[0].up);
+
+    // This client learns the addresses, but has no connection whose end would make it ask again.
+    let config = Config { reads_here: false, ..c.cluster.client_config().unwrap() };
+    let client = c.runtime.block_on(Client::connect(config)).unwrap();
+    let file = c.runtime.block_on(client.open(FILE.as_bytes())).unwrap();
+
+    let before = stores_in_order(&c);
+    [1, 2].into_iter().for_each(|at| c.cluster.stop_server(&servers[at]).unwrap());
+    for (at, other) in [(1, 2), (2, 1)] {
+        c.cluster.configure(&servers[at], "port", &before[other].addr.port().to_string()).unwrap();
+        c.cluster.start(&servers[at]).unwrap();
+    }
+    until("the ports are not swapped", || {
+        let now = stores_in_order(&c);
+        [(1, 2), (2, 1)].into_iter().all(|(at, other)| now[at].up && now[at].addr == before[other].addr)
+    });
+
+    until("the client does not decode", || {
+        let read = c.runtime.block_on(file.stream(0, u64::MAX).try_collect::<Vec<_>>()).unwrap();
+        assert!(read.concat() == data, "the client returns wrong data");
+        client.bytes_decoded_here() > 0
     });
 }
