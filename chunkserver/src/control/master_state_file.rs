@@ -4,6 +4,7 @@
 use crate::control::{ask, fetch_rules};
 use crate::directory::write_atomically;
 use crate::io::dir_threads::DirThreads;
+use crate::io::known_files::KnownFiles;
 use chunkserver_core::master_state::MasterState;
 use common::wire::chunk_master::{LogEntry, StoreReply, StoreRequest};
 use common::{ChunkHandle, Feature, SessionId, StoreId};
@@ -73,6 +74,8 @@ impl From<StateFileContent> for MasterState {
 /// The newest state that is known, and what the file contains.
 pub struct MasterStateFile {
     dir: DirThreads,
+    /// Learns of errors, since a store without work writes no other file.
+    files: KnownFiles,
     newest: MasterState,
     addrs: MasterAddrs,
     on_disk: (MasterState, MasterAddrs),
@@ -89,7 +92,7 @@ pub struct MasterStateFile {
 impl MasterStateFile {
     /// Reads the file from the directory of a store. An earlier build may have left none, or an old one.
     /// `configured` are the masters in the chunkserver's configuration.
-    pub async fn open(dir: &DirThreads, configured: &[String]) -> MasterStateFile {
+    pub async fn open(dir: &DirThreads, files: KnownFiles, configured: &[String]) -> MasterStateFile {
         let content = dir.run(read).await;
         let before = content.addrs.clone();
         let newest = MasterState::from(content);
@@ -97,6 +100,7 @@ impl MasterStateFile {
         let written_at = Instant::now();
         MasterStateFile {
             dir: dir.clone(),
+            files,
             newest,
             addrs: MasterAddrs { configured: configured.to_vec(), masters },
             on_disk: (newest, before),
@@ -222,11 +226,13 @@ impl MasterStateFile {
         self.on_disk = now.clone();
         self.written_at = Instant::now();
         let dir = self.dir.clone();
+        let files = self.files.clone();
         let (newest, addrs) = now;
         self.write_task = Some(common_net::task::spawn(async move {
             let content = StateFileContent::new(newest, addrs);
             if let Err(error) = dir.run(move |path| write(path, &content)).await {
                 tracing::warn!(%error, path = %dir, "cannot write masters.toml");
+                error.downcast_ref().into_iter().for_each(|error| files.on_error(error));
             }
         }));
     }
@@ -269,7 +275,7 @@ mod tests {
         std::fs::create_dir_all(&dir).unwrap();
         let configured = ["a:1".to_owned()];
         let threads = DirThreads::start(&dir).unwrap();
-        let mut remembered = MasterStateFile::open(&threads, &configured).await;
+        let mut remembered = MasterStateFile::open(&threads, KnownFiles::new(dir.clone()), &configured).await;
         remembered.addrs.masters = vec!["b:1".into()];
         assert!(remembered.accept_renewal(SessionId(4), ChunkHandle(100)));
         remembered.write();
@@ -287,7 +293,7 @@ mod tests {
             MasterAddrs::saved(&dir, &["c:1".into()]).is_empty(),
             "somebody has changed the configuration"
         );
-        let mut again = MasterStateFile::open(&threads, &configured).await;
+        let mut again = MasterStateFile::open(&threads, KnownFiles::new(dir.clone()), &configured).await;
         assert_eq!(again.newest.last_entry, entry);
         std::fs::remove_dir_all(&dir).unwrap();
         assert!(!again.accept_renewal(SessionId(5), ChunkHandle(99)));

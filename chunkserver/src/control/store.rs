@@ -59,7 +59,7 @@ pub async fn store(
 ) -> anyhow::Result<()> {
     let dir = server.dir_of(&shard);
     let mut newest = tokio::select! {
-        newest = MasterStateFile::open(dir, &server.config.masters) => newest,
+        newest = MasterStateFile::open(dir, shard.files.clone(), &server.config.masters) => newest,
         // The shard ends when its handle is dropped.
         _ = stopped.wait_for(|stop| *stop) => return Ok(()),
     };

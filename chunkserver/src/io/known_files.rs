@@ -1,6 +1,7 @@
 //! Notices that files of a running store were deleted, moved, replaced or truncated. If the store has them
 //! open, its reads and writes would go on without an error, and their data would be gone at its next start.
-//! Otherwise it would later open a file that lacks its data.
+//! Otherwise it would later open a file that lacks its data. A store without work also learns here that its
+//! whole disk has failed.
 
 use crate::io::dir_threads::DirThreads;
 use crate::io::disk::{SUBDIRECTORIES, path_of};
@@ -187,6 +188,15 @@ impl KnownFiles {
         self.state.lock().loss.get_or_insert(why);
     }
 
+    /// Records a loss if the error of a state file means that the disk has failed. A lack of space, memory or
+    /// descriptors does not.
+    pub(crate) fn on_error(&self, error: &io::Error) {
+        // A file system makes itself read-only after an error of its disk.
+        if matches!(error.raw_os_error(), Some(libc::EIO | libc::EROFS | libc::ENODEV | libc::ENXIO)) {
+            self.record_loss(format!("{}: {error}", self.dir.display()));
+        }
+    }
+
     fn record_harm(&self, path: &Path, harm: &str) {
         self.record_loss(format!("{} was {harm} while the store ran", path.display()));
     }
@@ -220,6 +230,14 @@ impl KnownFiles {
 
     /// Looks at the files that are due, and returns the first loss.
     fn check(&self) -> io::Result<Option<String>> {
+        // After a failure, ext4 still answers `stat` from its caches, but it opens no file.
+        if let Err(error) = File::open(self.dir.join("meta.toml")) {
+            self.on_error(&error);
+        }
+        if let Some(why) = self.loss() {
+            return Ok(Some(why));
+        }
+
         for name in SUBDIRECTORIES.into_iter().chain(["meta.toml"]) {
             let path = self.dir.join(name);
             if !path.try_exists()? {
@@ -239,7 +257,7 @@ impl KnownFiles {
         self.loss().map_or(outcome, |why| Ok(Some(why)))
     }
 
-    /// Calls `on_lost` with the reason when a file of the store is gone or too short.
+    /// Calls `on_lost` with the reason when a file of the store is gone or too short, or the disk has failed.
     pub async fn watch(self, dir: &DirThreads, on_lost: impl Fn(String)) -> Infallible {
         let mut has_warned = false;
         loop {
@@ -249,7 +267,7 @@ impl KnownFiles {
                 // Report the loss at every check, since a shard ignores events before its first lease.
                 Ok(Some(why)) => on_lost(why),
                 Ok(None) => has_warned = false,
-                // The store stays in service: if its disk has failed, its next operation reports that.
+                // The store stays in service, since its other files may be readable.
                 Err(error) if !std::mem::replace(&mut has_warned, true) => {
                     tracing::warn!(%error, dir = %self.dir.display(), "cannot check that the store has all its files; check the directory and its disk")
                 }

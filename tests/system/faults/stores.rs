@@ -323,6 +323,29 @@ fn data_of_a_killed_server_is_flushed_before_it_is_used() {
     assert!(flushes() > before, "the data may still be only in the disk's cache");
 }
 
+/// So it is after a drain. Nothing reads or writes its files.
+#[test]
+fn an_empty_store_notices_that_its_disk_has_failed_and_lets_go_of_it() {
+    if !require(&[Need::LoopDisks]) {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let disks = [("ext4", FileSystem::Ext4), ("xfs", FileSystem::Xfs)]
+        .map(|(name, file_system)| LoopDisk::new(&dir.path().join(name), 1 << 30, file_system).unwrap());
+    let data = disks.each_ref().map(|disk| disk.path().join("cairn"));
+    data.iter().for_each(|data| std::fs::create_dir(data).unwrap());
+    let mut cluster = with_more_disks(dir.path(), &[&data[0], &data[1]]);
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    cluster.start_all().unwrap();
+    let client = runtime.block_on(cluster.wait_until_healthy()).unwrap();
+    let up = || runtime.block_on(client.admin().stores()).unwrap().iter().filter(|store| store.up).count();
+    until("the disks do not serve", || runtime.block_on(client.admin().store_details()).unwrap().len() == 5);
+
+    disks.iter().for_each(|disk| disk.unplug().unwrap());
+    until("the stores of the failed disks stay in service", || up() == 3);
+    until("the chunkserver keeps files open", || disks.iter().all(|disk| disk.unmount().is_ok()));
+}
+
 #[test]
 fn a_disk_that_another_process_has_mounted_works_again_after_it_was_pulled() {
     if !require(&[Need::LoopDisks]) {
