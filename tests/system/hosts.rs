@@ -8,3 +8,4 @@ mod released;
 mod restarts;
 mod second_site;
 mod slow_links;
+mod stuck_connections;

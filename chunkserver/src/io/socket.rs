@@ -366,6 +366,13 @@ impl Sock {
         KernelQueue::of(&*self.io.socket())
     }
 
+    /// Keeps the kernel from sending the rest of its queue after the connection has ended, when that could arrive
+    /// behind the messages of a later one.
+    pub fn discard_unsent_on_close(&self) {
+        // A socket without this option has no such queue.
+        let _ = self.io.socket().set_linger(Some(Duration::ZERO));
+    }
+
     pub fn is_tls(&self) -> bool {
         self.tls.borrow().is_some()
     }

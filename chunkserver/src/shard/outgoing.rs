@@ -26,6 +26,9 @@ use std::time::Duration;
 const DIAL_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long to wait for a new address from the masters after a connection attempt has failed.
 const NEW_ADDRESS_WAIT: Duration = Duration::from_millis(100);
+/// After so many retransmissions without an answer, which take 3 s, the next one is as far away. TCP doubles that
+/// time further, so a connection would stay silent after an outage of the network for as long as that has lasted.
+const UNANSWERED_MAX: u8 = 4;
 
 /// Queues a message to another store. The first message makes the connection.
 pub fn send(shard: &Rc<Shard>, to: StoreId, msg: &Peer, data: Vec<Bytes>) {
@@ -95,6 +98,7 @@ async fn run(shard: Rc<Shard>, to: StoreId, class: LinkClass, mut queue: Rc<Send
         if shard.failed_links.borrow_mut().remove(&(to, class)) || has_reconnected {
             shard.feed(Input::PeerReset { peer: to });
         }
+        sock.discard_unsent_on_close();
         let transport = Transport::new(&shard, sock);
         // The read that waits for the end of the connection cannot be cancelled, so no later move is
         // possible.
@@ -133,7 +137,8 @@ async fn send_notices(shard: Rc<Shard>, to: StoreId, queue: Rc<SendQueue>) {
     remove_link(&shard, to, LinkClass::BacklogNotices, &queue);
 }
 
-/// Tells the node while a connection has a backlog that moves. The kernel has no event for acknowledgements.
+/// Tells the node while a connection has a backlog that moves, and ends the connection if it is stuck. The kernel
+/// has no event for acknowledgements.
 async fn watch_backlog(
     shard: Rc<Shard>,
     peer: StoreId,
@@ -152,6 +157,13 @@ async fn watch_backlog(
         let written = queue.written_bytes();
         let queued = written + queue.unwritten_bytes();
         let bytes = match transport.kernel_queue().await {
+            Ok(kernel) if is_stuck(&kernel) && is_reachable(&shard, peer).await => {
+                if transport.kernel_queue().await.is_ok_and(|kernel| is_stuck(&kernel)) {
+                    tracing::info!(%peer, "a connection is stuck, although the store can be reached: replacing it");
+                    return queue.end();
+                }
+                continue;
+            }
             Ok(KernelQueue { acknowledged_bytes: acknowledged, waiting_bytes, .. }) => {
                 SentBytes { queued, delivered: written.saturating_sub(waiting_bytes), acknowledged }
             }
@@ -162,6 +174,17 @@ async fn watch_backlog(
             shard.feed(Input::PeerBacklog { peer, is_bulk: class == LinkClass::Bulk, oldest });
         }
     }
+}
+
+fn is_stuck(kernel: &KernelQueue) -> bool {
+    kernel.unanswered >= UNANSWERED_MAX
+}
+
+/// Whether a new connection can be made. So a link that is only full keeps its connections, and their queues.
+async fn is_reachable(shard: &Rc<Shard>, to: StoreId) -> bool {
+    let shard = shard.clone();
+    // The caller can be cancelled, but an operation on a socket must run to its end.
+    tokio::task::spawn_local(async move { dial(&shard, to).await.is_some() }).await.unwrap_or(false)
 }
 
 /// A restarted store has another address. Connects to it if the masters name one.

@@ -20,6 +20,9 @@ pub struct KernelQueue {
     pub waiting_bytes: u64,
     /// The time since the other host has sent a packet with an acknowledgement.
     pub silence: Duration,
+    /// How many retransmissions or probes in a row have had no answer. The kernel waits twice as long after each.
+    /// A host whose buffer is full still answers.
+    pub unanswered: u8,
 }
 
 impl KernelQueue {
@@ -41,6 +44,12 @@ impl KernelQueue {
         }
         let [a, b, c, d, ..] = info[LAST_ACK_WORD].to_ne_bytes();
         let silence = Duration::from_millis(u32::from_ne_bytes([a, b, c, d]).into());
-        Ok(KernelQueue { acknowledged_bytes: info[BYTES_ACKED_WORD], waiting_bytes: waiting as u64, silence })
+        let [_state, _congestion_state, retransmits, probes, ..] = info[0].to_ne_bytes();
+        Ok(KernelQueue {
+            acknowledged_bytes: info[BYTES_ACKED_WORD],
+            waiting_bytes: waiting as u64,
+            silence,
+            unanswered: retransmits.max(probes),
+        })
     }
 }
