@@ -1,16 +1,17 @@
 //! Decides from failure reports whether the reported store or the reporter is faulty. To a primary with a
-//! broken network all secondaries seem silent, while other primaries still reach them. Nothing here is
+//! broken network all secondaries seem silent, while other primaries still reach them. The stores of a
+//! server share its network, so they count as one here, both as reporters and as suspects. Nothing here is
 //! replicated: each leader starts from scratch, and callers pass its local time.
 
 use super::ReplicaReport;
 use common::limits::{MIN_REPLICAS, SELF_FENCE_MS, SUSPECTED_MS};
-use common::{ChunkHandle, Span, StoreId, Time};
-use std::collections::BTreeMap;
+use common::{ChunkHandle, ServerId, Span, StoreId, Time};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Reports about a live store are believed when they have continued for this long.
 const FAILURE_CONFIRMED_AFTER: Span = Span::from_ms(2000);
 /// The shorter confirmation time for reports about a slow or already suspected store. After this time, a
-/// primary that alone reports two live stores also counts as faulty itself.
+/// primary that alone reports live stores of two servers also counts as faulty itself.
 const CONFIRMED_EARLY_AFTER: Span = Span::from_ms(1000);
 /// Reports that are not repeated within this time have ended. Primaries repeat them every 100 ms, for several
 /// replicas in turn, and those about corrupt copies twice a second.
@@ -166,6 +167,7 @@ impl FailureDetector {
         report: &ReplicaReport,
         members: &[StoreId],
         liveness: impl Fn(StoreId) -> StoreLiveness,
+        server_of: impl Fn(StoreId) -> Option<ServerId>,
     ) -> Verdict {
         let ReplicaReport { reporter, handle, ref suspects, failure: what, .. } = *report;
         let mut verdict = Verdict::default();
@@ -189,10 +191,12 @@ impl FailureDetector {
         }
 
         let live = |id: &StoreId| liveness(*id) == StoreLiveness::Live;
-        let alone: Vec<StoreId> = self.reported_only_by(reporter).into_iter().filter(live).collect();
+        let alone: Vec<StoreId> =
+            self.reported_only_by(reporter, &server_of).into_iter().filter(live).collect();
         let denied = members.iter().any(|m| alone.contains(m));
+        let servers = BTreeSet::from_iter(alone.iter().copied().map(&server_of));
         let is_reporter_faulty =
-            alone.len() > 1 && longest > CONFIRMED_EARLY_AFTER || self.is_suspected(now, reporter);
+            servers.len() > 1 && longest > CONFIRMED_EARLY_AFTER || self.is_suspected(now, reporter);
         // Enough replicas must remain without the reporter.
         let others = members.iter().filter(|m| **m != reporter && live(m)).count();
         if denied && is_reporter_faulty && others >= MIN_REPLICAS {
@@ -262,12 +266,17 @@ impl FailureDetector {
         now.since(suspicion.failed_at) > suspicion.suspicion_time()
     }
 
-    /// The stores that only this primary reports at present.
-    fn reported_only_by(&self, reporter: StoreId) -> Vec<StoreId> {
-        let others =
-            || self.reports.keys().filter(|key| key.reporter != key.suspect && key.reporter != reporter);
-        let own = self.reports.keys().filter(|key| key.reporter != key.suspect && key.reporter == reporter);
-        own.map(|key| key.suspect).filter(|id| !others().any(|key| key.suspect == *id)).collect()
+    /// The stores that this primary reports at present, unless another server reports one of theirs, too.
+    fn reported_only_by(
+        &self,
+        reporter: StoreId,
+        server_of: impl Fn(StoreId) -> Option<ServerId>,
+    ) -> Vec<StoreId> {
+        let keys = || self.reports.keys().filter(|key| key.reporter != key.suspect);
+        let of_others = keys().filter(|key| server_of(key.reporter) != server_of(reporter));
+        let confirmed = BTreeSet::from_iter(of_others.map(|key| server_of(key.suspect)));
+        let own = keys().filter(|key| key.reporter == reporter).map(|key| key.suspect);
+        own.filter(|id| !confirmed.contains(&server_of(*id))).collect()
     }
 }
 
@@ -279,6 +288,19 @@ mod tests {
     const B: StoreId = StoreId(2);
     const C: StoreId = StoreId(3);
     const D: StoreId = StoreId(4);
+
+    impl FailureDetector {
+        /// Judges as if each store had a server of its own.
+        fn judge_apart(
+            &mut self,
+            now: Time,
+            report: &ReplicaReport,
+            members: &[StoreId],
+            liveness: impl Fn(StoreId) -> StoreLiveness,
+        ) -> Verdict {
+            self.judge(now, report, members, liveness, |store| Some(ServerId(store.0)))
+        }
+    }
 
     fn report_of(reporter: StoreId, suspects: &[StoreId], failure: FailureKind) -> ReplicaReport {
         let suspects = suspects.to_vec();
@@ -297,7 +319,7 @@ mod tests {
             let now = Time(Span::from_ms(n * 100).0);
             let of = accused[n as usize % accused.len()];
             let verdict =
-                suspicion.judge(now, &report_of(A, &[of], FailureKind::Silent), &[A, B, C], liveness);
+                suspicion.judge_apart(now, &report_of(A, &[of], FailureKind::Silent), &[A, B, C], liveness);
             (!verdict.remove.is_empty()).then_some((n * 100, verdict))
         })
     }
@@ -320,15 +342,38 @@ mod tests {
         assert_eq!(done, Some((1200, Verdict { remove: vec![A], suspect: vec![A] })));
     }
 
+    /// Repeats reports, as pairs of reporter and suspect, and returns the first store that is removed. The server 1
+    /// has the stores 10 to 19, and so on. Each chunk has its replicas on the servers 1 to 3.
+    fn first_removal(reports: &[(u32, u32)]) -> u32 {
+        let mut detector = FailureDetector::default();
+        let rounds =
+            (0..100).flat_map(|n| reports.iter().map(move |pair| (Time(Span::from_ms(n * 100).0), pair)));
+        let mut removed = rounds.flat_map(|(now, &(reporter, suspect))| {
+            let members = [reporter, suspect, (6 - reporter / 10 - suspect / 10) * 10].map(StoreId);
+            let report = report_of(members[0], &members[1..2], FailureKind::Silent);
+            detector
+                .judge(now, &report, &members, |_| StoreLiveness::Live, |id| Some(ServerId(id.0 / 10)))
+                .remove
+        });
+        removed.next().unwrap().0
+    }
+
+    #[test]
+    fn the_disks_of_one_server_do_not_outvote_a_healthy_one() {
+        assert_eq!(first_removal(&[(10, 21), (10, 22)]), 21, "a firewall closes the ports of the server 2");
+        let of_two_disks = [(10, 21), (10, 31), (11, 21), (11, 31)];
+        assert_eq!(first_removal(&of_two_disks), 10, "what the server 1 sends is lost");
+    }
+
     #[test]
     fn a_primary_whose_reports_others_confirm_is_not_blamed() {
         let mut suspicion = FailureDetector::default();
         let liveness = |_| StoreLiveness::Live;
         let done = (0..100u64).find_map(|n| {
             let now = Time(Span::from_ms(n * 100).0);
-            suspicion.judge(now, &report_of(D, &[B, C], FailureKind::Silent), &[D, B, C], liveness);
+            suspicion.judge_apart(now, &report_of(D, &[B, C], FailureKind::Silent), &[D, B, C], liveness);
             let verdict =
-                suspicion.judge(now, &report_of(A, &[B, C], FailureKind::Silent), &[A, B, C], liveness);
+                suspicion.judge_apart(now, &report_of(A, &[B, C], FailureKind::Silent), &[A, B, C], liveness);
             (!verdict.remove.is_empty()).then_some((n * 100, verdict.remove))
         });
         assert_eq!(done, Some((2100, vec![B, C])));
@@ -340,14 +385,14 @@ mod tests {
         let live = |_| StoreLiveness::Live;
         let mut report = |ms, accused: &[StoreId]| {
             // Another store confirms it, so that the reporter is not blamed.
-            suspicion.judge(
+            suspicion.judge_apart(
                 Time(Span::from_ms(ms).0),
                 &report_of(D, accused, FailureKind::Silent),
                 &[D, B, C],
                 live,
             );
             suspicion
-                .judge(
+                .judge_apart(
                     Time(Span::from_ms(ms).0),
                     &report_of(A, accused, FailureKind::Silent),
                     &[A, B, C],
@@ -366,9 +411,9 @@ mod tests {
         let done = (0..100u64).find_map(|n| {
             let now = Time(Span::from_ms(n * 100).0);
             suspicion.is_corruption_confirmed(now, A);
-            suspicion.judge(now, &report_of(A, &[D], FailureKind::Silent), &[A, C, D], liveness);
+            suspicion.judge_apart(now, &report_of(A, &[D], FailureKind::Silent), &[A, C, D], liveness);
             let verdict =
-                suspicion.judge(now, &report_of(A, &[B], FailureKind::Silent), &[A, B, C], liveness);
+                suspicion.judge_apart(now, &report_of(A, &[B], FailureKind::Silent), &[A, B, C], liveness);
             (!verdict.remove.is_empty()).then_some((n * 100, verdict.remove))
         });
         assert_eq!(done, Some((2100, vec![B])));
@@ -383,8 +428,10 @@ mod tests {
             let began = now;
             let removed = (0..100).find(|_| {
                 now = Time(now.0 + Span::from_ms(100).0);
-                let slow = suspicion
-                    .judge(now, &report_of(A, &[B], FailureKind::Slow), &[A, B, C], |_| StoreLiveness::Live);
+                let slow =
+                    suspicion.judge_apart(now, &report_of(A, &[B], FailureKind::Slow), &[A, B, C], |_| {
+                        StoreLiveness::Live
+                    });
                 slow == Verdict { remove: vec![B], suspect: vec![B] }
             });
             assert!(removed.is_some_and(|n| (9..=12).contains(&n)), "{removed:?} after {began:?}");
@@ -417,7 +464,7 @@ mod tests {
     fn reports_with_pauses_start_anew() {
         let mut suspicion = FailureDetector::default();
         for s in 0..30 {
-            let verdict = suspicion.judge(
+            let verdict = suspicion.judge_apart(
                 Time(Span::from_ms(s * 1600).0),
                 &report_of(A, &[B], FailureKind::Silent),
                 &[A, B, C],
@@ -436,7 +483,7 @@ mod tests {
                 let report = ReplicaReport { handle, ..report_of(A, &[B, C], FailureKind::Silent) };
                 let now = Time(Span::from_ms(n * interval_ms).0);
                 assert_eq!(
-                    detector.judge(now, &report, &[A, B, C], |_| StoreLiveness::Live),
+                    detector.judge_apart(now, &report, &[A, B, C], |_| StoreLiveness::Live),
                     Verdict::default()
                 );
             }
@@ -449,7 +496,7 @@ mod tests {
         let (ms, verdict) = report_until_removal(&mut detector, &[B], &[]).unwrap();
         let report = ReplicaReport { handle: ChunkHandle(2), ..report_of(A, &[B], FailureKind::Silent) };
         let now = Time(Span::from_ms(ms + 1000).0);
-        assert_eq!(detector.judge(now, &report, &[A, B, C], |_| StoreLiveness::Live), verdict);
+        assert_eq!(detector.judge_apart(now, &report, &[A, B, C], |_| StoreLiveness::Live), verdict);
     }
 
     #[test]
@@ -465,10 +512,13 @@ mod tests {
         let mut suspicion = FailureDetector::default();
         for n in 0..15u64 {
             let now = Time(Span::from_ms(n * 100).0);
-            suspicion
-                .judge(now, &report_of(A, &[C], FailureKind::Silent), &[A, C, D], |_| StoreLiveness::Live);
-            let verdict = suspicion
-                .judge(now, &report_of(A, &[B], FailureKind::Silent), &[A, B], |_| StoreLiveness::Live);
+            suspicion.judge_apart(now, &report_of(A, &[C], FailureKind::Silent), &[A, C, D], |_| {
+                StoreLiveness::Live
+            });
+            let verdict =
+                suspicion.judge_apart(now, &report_of(A, &[B], FailureKind::Silent), &[A, B], |_| {
+                    StoreLiveness::Live
+                });
             assert_eq!(verdict, Verdict::default());
         }
     }

@@ -33,7 +33,8 @@ impl Suspicions {
         if report.failure == FailureKind::Slow && !report.suspects.iter().all(may_be_slow) {
             return Verdict::default();
         }
-        let mut verdict = self.detector.judge(now, report, members, liveness);
+        let server_of = |store| state.storage().store(store).map(|record| record.server);
+        let mut verdict = self.detector.judge(now, report, members, liveness, server_of);
         verdict.suspect.retain(|store| self.is_proposal_due(now, state, *store, true));
         verdict
     }
