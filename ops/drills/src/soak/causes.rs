@@ -234,6 +234,11 @@ impl Causes {
             || self.has(&time, OUTAGE_TAIL, |cause| cause.effect.stops_all)
     }
 
+    /// Whether a machine with mounts may have got no answer from the masters.
+    pub fn may_miss_masters(&self, time: Range<Duration>) -> bool {
+        self.has(&time, OUTAGE_TAIL, |cause| cause.effect.cuts_client) || self.lacks_majority(time)
+    }
+
     /// Each two causes that the masters have not called safe together, and each cause with itself.
     fn pairs(&self) -> impl Iterator<Item = (&Cause, &Cause)> {
         let all = self.all.iter().enumerate();

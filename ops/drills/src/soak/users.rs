@@ -3,6 +3,7 @@
 
 pub(super) mod archive;
 mod bursts;
+mod commands;
 mod homes;
 pub(super) mod job;
 mod locks;
@@ -43,6 +44,8 @@ use std::{fmt, fs};
 const SHIFT: Duration = Duration::from_secs(45);
 /// The pause after a shift that has failed.
 const BREAK: Duration = Duration::from_secs(5);
+/// The pause between the restores of one step.
+const HOME_INTERVAL: Duration = Duration::from_secs(2);
 const MOUNTED_WITHIN: Duration = Duration::from_secs(40);
 const GATEWAY_PORT: u16 = 9000;
 /// The load of the library is light, like that of `watch`.
@@ -58,10 +61,11 @@ const SCRATCH_FILES: &str = "programs with two replicas";
 const LOCKS: &str = "locks";
 const KILLS: &str = "saves after kills";
 const OBJECTS: &str = "objects";
+const COMMANDS: &str = "commands";
 
 /// What an operation of this kind needs to make progress.
 pub(super) fn needs_of(kind: &str) -> Needs {
-    let is_large = [FILES, SCRATCH_FILES, KILLS, OBJECTS, archive::KIND, "put"].contains(&kind);
+    let is_large = [FILES, SCRATCH_FILES, KILLS, OBJECTS, COMMANDS, archive::KIND, "put"].contains(&kind);
     Needs { is_large, has_two_replicas: kind == SCRATCH_FILES }
 }
 
@@ -243,7 +247,10 @@ impl Users {
     /// The users who work in shifts, as far as the machine has mounts for them.
     pub fn all(&self, run: &Run<'_>) -> Vec<User> {
         let user = |name, kind, role, mounts| User { name, kind, role, mounts };
-        let mut users = vec![user("app", OBJECTS, Role::Objects(self.signer.clone()), &["first"][..])];
+        let mut users = vec![
+            user("app", OBJECTS, Role::Objects(self.signer.clone()), &["first"][..]),
+            user("script", COMMANDS, Role::Commands, &[]),
+        ];
         if !self.mounts.is_empty() {
             // A mount on a server is cut off with it, and that would explain most lost locks.
             let on_clients: &[&str] = if run.site.layout.has_mount_on_server {
@@ -344,10 +351,21 @@ impl Users {
         };
 
         let is_load = !matches!(role, Role::Home(_));
-        scene.announce(&if is_load { common::units::format_bytes(bytes) } else { "a home".into() });
+        scene.announce(&if is_load { common::units::format_bytes(bytes) } else { "homes".into() });
         let _cause = is_load.then(|| run.begin(Effect { is_load, ..Effect::default() }));
         let user = User { name: action.name(), kind, role, mounts: &["first", "second"] };
-        self.run_job(run, &user, None)
+        if is_load {
+            return self.run_job(run, &user, None);
+        }
+
+        // Most trees meet no special case, so one after the other is restored for the time of the step.
+        let end = run.now() + scene.length();
+        loop {
+            let ending = self.run_job(run, &user, None)?;
+            if run.now() + HOME_INTERVAL >= end || !run.sleep_before(Phase::Ending, HOME_INTERVAL) {
+                return Ok(ending);
+            }
+        }
     }
 
     fn restart_mount(&self, scene: &mut Scene<'_>) -> anyhow::Result<Ending> {
@@ -361,11 +379,14 @@ impl Users {
         let line = format!("mount --restart mnt-{name}");
         let answer = run.cairn_on(machine, &line)?;
         workers[index] = run.retry(|| local.worker())?;
-        // The former worker has to save its data first.
-        if !answer.is_yes
-            && run.now() - began >= NO_ANSWER_AFTER
-            && run.causes().has_outage(needs_of(SCRATCH_FILES), run.since(began))
-        {
+        // The new worker has to reach the masters, and the former one to save its data.
+        let is_explained = if answer.text.contains("has not reached the masters") {
+            run.causes().may_miss_masters(run.since(began))
+        } else {
+            run.now() - began >= NO_ANSWER_AFTER
+                && run.causes().has_outage(needs_of(SCRATCH_FILES), run.since(began))
+        };
+        if !answer.is_yes && is_explained {
             return Ok(Ending::Declined);
         }
         answer.into_yes(&line).map(|_| Ending::Done)

@@ -1,6 +1,6 @@
 //! Many programs that want more than the links carry. They may be slow, but none may fail.
 
-use super::command_error;
+use super::commands::copy;
 use super::job::{Job, Note};
 use crate::drill::files::program::check_equal;
 use crate::drill::load::seeded_bytes;
@@ -10,7 +10,6 @@ use anyhow::{Context, anyhow, ensure};
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
-use std::time::Instant;
 
 const UPLOADED_FILES: usize = 16;
 const STREAMS: usize = 32;
@@ -65,16 +64,8 @@ pub(super) fn upload(job: &Job, bytes: u64) -> anyhow::Result<()> {
         let machine = CLIENTS[client];
         let remote = std::path::PathBuf::from(format!("/{}/{machine}", job.directory));
         let back = job.scratch.join(machine);
-        for (verb, from, to) in [("put", &source, &remote), ("get", &remote, &back)] {
-            let began = Instant::now();
-            let done = job.launcher.on(Some(machine)).args([verb, "-r"]).args([from, to]).output()?;
-            let said = String::from_utf8_lossy(&done.stderr);
-            let last = said.lines().last().unwrap_or_default();
-            ensure!(
-                done.status.success(),
-                command_error(&format!("{verb} -r"), last, began.elapsed()).context(machine)
-            );
-        }
+        copy(job, machine, "put -r", &source, &remote)?;
+        copy(job, machine, "get -r", &remote, &back)?;
         (0..UPLOADED_FILES).try_for_each(|number| contents.verify(number, &back.join(number.to_string())))
     })
 }

@@ -231,12 +231,14 @@ impl Home<'_> {
         let directory = format!("/{}", self.job.directory);
         self.cairn(&format!("snapshot create {directory} before"))?;
         // A mishap of a single kind leads to other steps than a mixture, so each kind is often left out.
-        let [overwrites, deletes, opens_up, deletes_trees] = [(); 4].map(|()| self.rng.random::<bool>());
+        let [overwrites, replaces, deletes, opens_up, deletes_trees] =
+            [(); 5].map(|()| self.rng.random::<bool>());
         for name in self.files.clone() {
             let path = top.join(&name);
             match self.rng.random_range(0..4) {
                 0 if deletes => fs::remove_file(path)?,
                 1 if opens_up => self.set_rights(&name, &[0o666])?,
+                2 if replaces => fs::remove_file(&path).and_then(|()| fs::write(&path, "spoilt"))?,
                 _ if overwrites => File::options().write(true).open(path)?.write_all_at(b"spoilt", 100)?,
                 _ => {}
             }

@@ -11,17 +11,20 @@ use client::Client;
 use ops::cluster::KilledOnDrop;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use rustix::process::{Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
 use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// The hidden command that runs a job.
 pub const COMMAND: &str = "drill-job";
 /// The variable with the job. Other users could read an argument, and with it the S3 key.
 const VARIABLE: &str = "CAIRN_DRILL_JOB";
+const TIMER_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Whether the process that started this one has closed its input.
 static IS_ASKED_TO_END: AtomicBool = AtomicBool::new(false);
@@ -34,6 +37,7 @@ pub(in crate::soak) enum Role {
     Kills { writes_behind: bool },
     Victim,
     Objects(Signer),
+    Commands,
     Home(Remedy),
     Uploads { bytes: u64 },
     Streams { bytes: u64 },
@@ -134,12 +138,26 @@ impl Job {
             Role::Kills { writes_behind } => super::programs::kill_and_save(self, *writes_behind),
             Role::Victim => super::programs::change_until_killed(self),
             Role::Objects(signer) => super::objects::run(self, signer),
+            Role::Commands => super::commands::run(self),
             Role::Home(remedy) => super::homes::run(self, *remedy),
             Role::Uploads { bytes } => super::bursts::upload(self, *bytes),
             Role::Streams { bytes } => super::bursts::stream(self, *bytes),
             Role::Appends { bytes } => super::bursts::append(self, *bytes),
         }
     }
+}
+
+/// Makes this process get a signal again and again, with a handler and `SA_RESTART`, as programs with a timer
+/// do. No call on a local disk fails for that.
+fn start_timer() -> std::io::Result<()> {
+    // The handler stays for the life of the process.
+    drop(signal(SignalKind::alarm())?);
+    std::thread::spawn(|| {
+        while kill_process(getpid(), Signal::ALARM).is_ok() {
+            std::thread::sleep(TIMER_INTERVAL);
+        }
+    });
+    Ok(())
 }
 
 /// Runs the job that the drill has given this process.
@@ -154,6 +172,10 @@ pub fn serve() -> anyhow::Result<()> {
 
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let _inside = runtime.enter();
+    // A signal would end each wait on the sockets of the S3 user, since they have time limits.
+    if !matches!(job.role, Role::Objects(_)) && job.seed.is_multiple_of(2) {
+        start_timer()?;
+    }
     match job.run() {
         Err(error) if !error.is::<AlreadyTold>() => Note::Failed(Failure::of(&error)).send().and(Err(error)),
         done => done,

@@ -7,6 +7,7 @@ use crate::drill::outcome::verdict::DataFinding;
 use anyhow::{Context, anyhow, ensure};
 use rand::RngExt;
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
+use rustix::process::{FlockType, fcntl_getlk};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
@@ -50,7 +51,8 @@ pub(super) fn run_holders(job: &Job) -> anyhow::Result<()> {
     })?;
 
     let start = |mount, seed| job.spawn(Role::LockHolder { uses_flock }, mount, seed);
-    let mut holders = HOLDERS.into_iter().map(|mount| start(mount, 0)).collect::<anyhow::Result<Vec<_>>>()?;
+    let mut holders =
+        HOLDERS.into_iter().map(|mount| start(mount, rng.random())).collect::<anyhow::Result<Vec<_>>>()?;
     while rest(Duration::from_millis(rng.random_range(0..2000))) {
         timed(|| {
             fs::write(job.on(0).join("state.new"), job.seed.to_string())?;
@@ -87,6 +89,9 @@ pub(super) fn update(job: &Job, uses_flock: bool) -> anyhow::Result<()> {
     let lock = |how| if uses_flock { flock(&account, how) } else { fcntl_lock(&account, how) };
     let damaged = |what: String| anyhow!(what).context(DataFinding::Damaged);
     while rest(UPDATE_INTERVAL) {
+        if !uses_flock {
+            fcntl_getlk(&account, &FlockType::WriteLock.into()).context("ask who holds the lock")?;
+        }
         lock(FlockOperation::LockExclusive).context("lock")?;
         let is_alone = fcntl_lock(&witness.0, FlockOperation::NonBlockingLockExclusive).is_ok();
         ensure!(is_alone, "two programs hold one exclusive lock");
