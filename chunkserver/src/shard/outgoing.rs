@@ -160,7 +160,9 @@ async fn watch_backlog(
             Ok(kernel) if is_stuck(&kernel) && is_reachable(&shard, peer).await => {
                 if transport.kernel_queue().await.is_ok_and(|kernel| is_stuck(&kernel)) {
                     tracing::info!(%peer, "a connection is stuck, although the store can be reached: replacing it");
-                    return queue.end();
+                    // Notices were sent for this backlog, so their connection is stuck, too.
+                    let notices = shard.peer_links.borrow().get(&(peer, LinkClass::BacklogNotices)).cloned();
+                    return [queue].into_iter().chain(notices).for_each(|link| link.end());
                 }
                 continue;
             }

@@ -1,7 +1,7 @@
 //! Decides from failure reports whether the reported store or the reporter is faulty. To a primary with a
 //! broken network all secondaries seem silent, while other primaries still reach them. The stores of a
-//! server share its network, so they count as one here, both as reporters and as suspects. Nothing here is
-//! replicated: each leader starts from scratch, and callers pass its local time.
+//! server share its network, so they do not confirm each other's reports, and count as one silent partner.
+//! Nothing here is replicated: each leader starts from scratch, and callers pass its local time.
 
 use super::ReplicaReport;
 use common::limits::{MIN_REPLICAS, SELF_FENCE_MS, SUSPECTED_MS};
@@ -266,7 +266,7 @@ impl FailureDetector {
         now.since(suspicion.failed_at) > suspicion.suspicion_time()
     }
 
-    /// The stores that this primary reports at present, unless another server reports one of theirs, too.
+    /// The stores that this primary reports at present, and no other server does.
     fn reported_only_by(
         &self,
         reporter: StoreId,
@@ -274,9 +274,9 @@ impl FailureDetector {
     ) -> Vec<StoreId> {
         let keys = || self.reports.keys().filter(|key| key.reporter != key.suspect);
         let of_others = keys().filter(|key| server_of(key.reporter) != server_of(reporter));
-        let confirmed = BTreeSet::from_iter(of_others.map(|key| server_of(key.suspect)));
+        let confirmed = BTreeSet::from_iter(of_others.map(|key| key.suspect));
         let own = keys().filter(|key| key.reporter == reporter).map(|key| key.suspect);
-        own.filter(|id| !confirmed.contains(&server_of(*id))).collect()
+        own.filter(|id| !confirmed.contains(id)).collect()
     }
 }
 
@@ -343,13 +343,13 @@ mod tests {
     }
 
     /// Repeats reports, as pairs of reporter and suspect, and returns the first store that is removed. The server 1
-    /// has the stores 10 to 19, and so on. Each chunk has its replicas on the servers 1 to 3.
+    /// has the stores 10 to 19, and so on. The third replica of each chunk is on the server 9.
     fn first_removal(reports: &[(u32, u32)]) -> u32 {
         let mut detector = FailureDetector::default();
         let rounds =
             (0..100).flat_map(|n| reports.iter().map(move |pair| (Time(Span::from_ms(n * 100).0), pair)));
         let mut removed = rounds.flat_map(|(now, &(reporter, suspect))| {
-            let members = [reporter, suspect, (6 - reporter / 10 - suspect / 10) * 10].map(StoreId);
+            let members = [reporter, suspect, 90].map(StoreId);
             let report = report_of(members[0], &members[1..2], FailureKind::Silent);
             detector
                 .judge(now, &report, &members, |_| StoreLiveness::Live, |id| Some(ServerId(id.0 / 10)))
@@ -363,6 +363,8 @@ mod tests {
         assert_eq!(first_removal(&[(10, 21), (10, 22)]), 21, "a firewall closes the ports of the server 2");
         let of_two_disks = [(10, 21), (10, 31), (11, 21), (11, 31)];
         assert_eq!(first_removal(&of_two_disks), 10, "what the server 1 sends is lost");
+        let of_two_servers = [(10, 31), (10, 41), (20, 32), (20, 42)];
+        assert_eq!(first_removal(&of_two_servers), 10, "reports of other disks confirm nothing");
     }
 
     #[test]
