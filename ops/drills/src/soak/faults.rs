@@ -82,10 +82,22 @@ impl<'a> Scene<'a> {
     /// Lets a fault last for the step's time. If that is long enough, health has to report one of the `signs`
     /// about the host.
     pub fn last(&self, cause: &Ongoing<'_>, host: &Host, signs: &[ProblemCode]) -> anyhow::Result<()> {
+        self.last_while(cause, host, signs, || true)
+    }
+
+    /// Like `last`, for a fault that another step can end.
+    fn last_while(
+        &self,
+        cause: &Ongoing<'_>,
+        host: &Host,
+        signs: &[ProblemCode],
+        is_in_effect: impl Fn() -> bool,
+    ) -> anyhow::Result<()> {
         let run = self.run;
         let began = run.now();
         let mut is_named = signs.is_empty();
-        while run.now() < began + self.length() && run.sleep_before(Phase::Ending, 4 * POLL_INTERVAL) {
+        let end = began + self.length();
+        while run.now() < end && run.sleep_before(Phase::Ending, 4 * POLL_INTERVAL) && is_in_effect() {
             let view = locked(&run.view).clone();
             if is_named || view.asked < began {
                 continue;
@@ -171,7 +183,7 @@ impl<'a> Scene<'a> {
             Action::PauseChunkserver => {
                 self.announce(&host.name);
                 let cause = self.run.begin(Effect::on_stores(&[host.index]));
-                self.pause(&[host.service(Unit::Chunkserver)], || self.last(&cause, host, STORE_SIGNS))
+                self.pause(&[host.service(Unit::Chunkserver)], &cause, host, STORE_SIGNS)
             }
             Action::SlowChunkserver => self.slow_down(host),
             Action::NoDescriptors => self.take_descriptors(host),
@@ -212,12 +224,12 @@ impl<'a> Scene<'a> {
         self.announce(&names(hosts));
         let cause = self.run.begin(Effect::on_masters(&Vec::from_iter(hosts.iter().map(|host| host.index))));
         let servers = Vec::from_iter(hosts.iter().map(|host| host.service(Unit::Master)));
-        let last = || self.last(&cause, hosts[0], if hosts.len() == 1 { MASTER_SIGNS } else { &[] });
+        let signs = if hosts.len() == 1 { MASTER_SIGNS } else { &[] };
         if !kills {
-            return self.pause(&servers, last);
+            return self.pause(&servers, &cause, hosts[0], signs);
         }
         let _down = self.kill(&servers)?;
-        last().map(|()| Ending::Done)
+        self.last(&cause, hosts[0], signs).map(|()| Ending::Done)
     }
 
     fn kill_chunkserver(&mut self, host: &Host) -> anyhow::Result<Ending> {
@@ -228,15 +240,21 @@ impl<'a> Scene<'a> {
         self.last(&cause, host, STORE_SIGNS).map(|()| Ending::Done)
     }
 
+    /// Pauses servers, until the step's time is over, or other steps have killed them.
     fn pause(
         &self,
         servers: &[ServiceId],
-        last: impl FnOnce() -> anyhow::Result<()>,
+        cause: &Ongoing<'_>,
+        host: &Host,
+        signs: &[ProblemCode],
     ) -> anyhow::Result<Ending> {
-        let services = &self.run.site.services;
-        let send =
-            |name| servers.iter().filter_map(|id| services.pid(*id)).try_for_each(|pid| signal(pid, name));
-        let lasted = send("STOP").and_then(|()| last());
+        let running = || servers.iter().filter_map(|id| self.run.site.services.pid(*id));
+        let pids = Vec::from_iter(running());
+        let paused = || running().filter(|pid| pids.contains(pid));
+        let send = |name| paused().try_for_each(|pid| signal(pid, name));
+        // Another step that has paused the same process lets it continue, so the signal is repeated.
+        let is_in_effect = || paused().next().is_some() && send("STOP").is_ok();
+        let lasted = send("STOP").and_then(|()| self.last_while(cause, host, signs, is_in_effect));
         send("CONT").and(lasted).map(|()| Ending::Done)
     }
 
