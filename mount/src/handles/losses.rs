@@ -88,6 +88,11 @@ impl WriteLosses {
     }
 
     pub fn add(&self, file: FileId, errno: Errno) {
+        // The sync or close of a killed program can go on after its handle's release, and find the file closed.
+        // Nothing is lost then: the release has flushed the file, and has saved any error.
+        if errno == Errno::EBADF {
+            return;
+        }
         let record = self.journal.add(RecordKind::Loss, &[file.0, errno.0 as u64, 0, 0, 0], &[]);
         let mut loss = WriteLoss { record, errno, flags: 0, forking_server: None };
         let mut state = self.state.lock();

@@ -125,6 +125,34 @@ fn a_killed_program_does_not_wait_for_servers() {
     m.end();
 }
 
+/// The close and the release of each file wait for its write, and then race.
+#[test]
+fn killed_writers_whose_data_is_stored_leave_no_error_for_the_next_program() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&[]);
+    let paths = Vec::from_iter((0..24).map(|number| m.at(&format!("f{number}"))));
+    paths.iter().for_each(|path| fs::write(path, "old").unwrap());
+    let write = r#"exec dd if=/dev/zero of="$0" bs=1 count=1 oflag=dsync conv=notrunc"#;
+    let mut writers = Vec::from_iter(paths.iter().map(|path| prepared(path, ":", write)));
+
+    let store = Paused::new(m.cluster.worker_pid("cs1"));
+    writers.iter_mut().for_each(|writer| writer.stdin.take().unwrap().write_all(b"\n").unwrap());
+    std::thread::scope(|scope| writers.iter().for_each(|writer| _ = scope.spawn(|| waits(writer))));
+    assert!(writers.iter_mut().all(|writer| ends(writer, "KILL")));
+    drop(store);
+
+    // Other machines get the data only after the writes, which the closes have waited for.
+    for (number, path) in paths.iter().enumerate() {
+        until("a write is lost", || {
+            m.runtime.block_on(m.client.read(format!("/f{number}"))).unwrap() == b"\0ld"
+        });
+        let file = fs::File::options().write(true).open(path).unwrap();
+        file.write_all_at(b"new", 0).and_then(|()| file.sync_all()).unwrap();
+    }
+}
+
 #[test]
 fn the_waiting_truncation_of_a_killed_holder_of_a_lock_is_dropped() {
     const HOLDER: &str = r#"exec python3 -uc '
