@@ -3,12 +3,16 @@
 use super::joining::prepare_network;
 use crate::support::cairn;
 use crate::support::needs::{Need, require};
-use crate::support::wait::until;
+use crate::support::wait::{ensure, until, within};
 use ops::cluster::{Cluster, Spec};
 use ops::erasure::chunks;
 use ops::net::Net;
 use std::collections::BTreeSet;
+use std::time::Duration;
 use tempfile::TempDir;
+
+/// The kernel gives a connection up after 60 s. A store that was silent is suspected for 10 s, or for 20 s more.
+const BEFORE_THE_KERNEL: Duration = Duration::from_secs(55);
 
 /// The ports of those who are connected to this port, in the network of a process.
 fn callers(pid: u32, port: u16) -> BTreeSet<String> {
@@ -18,7 +22,6 @@ fn callers(pid: u32, port: u16) -> BTreeSet<String> {
     rows.filter(|row| port_of(row[1]) == port).map(|row| port_of(row[2]).to_string()).collect()
 }
 
-/// The kernel gives a connection up after 60 s, which is longer than this test waits.
 #[test]
 fn stores_replace_connections_that_are_stuck_while_new_ones_work() {
     if !(require(&[Need::Program("nft")]) && prepare_network()) {
@@ -55,7 +58,7 @@ fn stores_replace_connections_that_are_stuck_while_new_ones_work() {
     let net = cluster.net.as_ref().unwrap();
     net.drop_incoming("cs3", &format!("tcp dport {port} tcp sport {{ {old} }}")).unwrap();
 
-    until("the third replicas do not return", writes_reach_all_replicas);
+    within(BEFORE_THE_KERNEL, || ensure(writes_reach_all_replicas(), || "chunks lack replicas".into()));
     let log = |name: &str| std::fs::read_to_string(cluster.dir().join(name).join("log.txt")).unwrap();
     assert!((log("cs1") + &log("cs2")).contains("a connection is stuck"));
 }

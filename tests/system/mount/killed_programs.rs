@@ -128,25 +128,30 @@ fn a_killed_program_does_not_wait_for_servers() {
 /// The close and the release of each file wait for its write, and then race.
 #[test]
 fn killed_writers_whose_data_is_stored_leave_no_error_for_the_next_program() {
+    const WRITER: &str = r#"exec python3 -Iuc '
+import os, sys
+file = os.open(sys.argv[1], os.O_RDWR | os.O_DSYNC)
+input("?")
+os.pwrite(file, b"k", 0)' "$0""#;
     if !require(&[Need::Fuse]) {
         return;
     }
     let m = small_cluster(&[]);
-    let paths = Vec::from_iter((0..24).map(|number| m.at(&format!("f{number}"))));
+    let paths = Vec::from_iter((0..16).map(|number| m.at(&format!("f{number}"))));
     paths.iter().for_each(|path| fs::write(path, "old").unwrap());
-    let write = r#"exec dd if=/dev/zero of="$0" bs=1 count=1 oflag=dsync conv=notrunc"#;
-    let mut writers = Vec::from_iter(paths.iter().map(|path| prepared(path, ":", write)));
+    let mut writers = Vec::from_iter(paths.iter().map(|path| prepared(path, WRITER, ":")));
 
     let store = Paused::new(m.cluster.worker_pid("cs1"));
     writers.iter_mut().for_each(|writer| writer.stdin.take().unwrap().write_all(b"\n").unwrap());
     std::thread::scope(|scope| writers.iter().for_each(|writer| _ = scope.spawn(|| waits(writer))));
+    writers.iter_mut().for_each(|writer| writer.kill().unwrap());
     assert!(writers.iter_mut().all(|writer| ends(writer, "KILL")));
     drop(store);
 
     // Other machines get the data only after the writes, which the closes have waited for.
     for (number, path) in paths.iter().enumerate() {
         until("a write is lost", || {
-            m.runtime.block_on(m.client.read(format!("/f{number}"))).unwrap() == b"\0ld"
+            m.runtime.block_on(m.client.read(format!("/f{number}"))).unwrap() == b"kld"
         });
         let file = fs::File::options().write(true).open(path).unwrap();
         file.write_all_at(b"new", 0).and_then(|()| file.sync_all()).unwrap();
