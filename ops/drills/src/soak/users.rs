@@ -9,6 +9,7 @@ pub(super) mod job;
 mod locks;
 mod objects;
 mod programs;
+mod waits;
 
 use super::action::Action;
 use super::causes::{Effect, Needs};
@@ -46,6 +47,8 @@ const SHIFT: Duration = Duration::from_secs(45);
 const BREAK: Duration = Duration::from_secs(5);
 /// The pause between the restores of one step.
 const HOME_INTERVAL: Duration = Duration::from_secs(2);
+/// A program is described in the logs when it has waited for this long since the last outage.
+const DESCRIBED_AFTER: Duration = Duration::from_secs(10);
 const MOUNTED_WITHIN: Duration = Duration::from_secs(40);
 const GATEWAY_PORT: u16 = 9000;
 /// The load of the library is light, like that of `watch`.
@@ -421,11 +424,27 @@ fn follow(run: &Run<'_>, job: &Job, kind: &'static str, shift: Option<Duration>)
     let mut operation = None;
     let mut has_failed = false;
     let mut operation_began = began;
+    let mut described = None;
     loop {
         ensure!(!run.has_reached(Phase::Over), super::run::RunIsOver);
         ensure!(run.now() < progress + PATIENCE, "/{} has not ended", job.directory);
         if shift.is_some_and(|shift| run.now() > began + shift) || run.has_reached(Phase::LastChecks) {
             process.0.stdin = None;
+        }
+
+        let since = run.now().saturating_sub(DESCRIBED_AFTER);
+        if operation.is_some()
+            && operation_began < since
+            && described != Some(operation_began)
+            && !run.causes().has_outage(needs_of(kind), run.since(since))
+        {
+            described = Some(operation_began);
+            run.log(format_args!("/{} waits for long; see waits.log", job.directory));
+            let (job, pid) = (job.clone(), process.0.id());
+            std::thread::spawn(move || {
+                waits::describe(&job, pid)
+                    .inspect_err(|error| tracing::warn!(%error, "waits.log lacks an entry"))
+            });
         }
 
         match lines.recv_timeout(4 * POLL_INTERVAL).map(|line| serde_json::from_str(&line)) {
