@@ -440,7 +440,8 @@ fn follow(run: &Run<'_>, job: &Job, kind: &'static str, shift: Option<Duration>)
         {
             described = Some(operation_began);
             run.log(format_args!("/{} waits for long; see waits.log", job.directory));
-            let (job, pid) = (job.clone(), process.0.id());
+            let job = job.clone();
+            let pid = process.0.id();
             std::thread::spawn(move || {
                 waits::describe(&job, pid)
                     .inspect_err(|error| tracing::warn!(%error, "waits.log lacks an entry"))
