@@ -114,16 +114,20 @@ impl Failure {
     fn of(error: &anyhow::Error) -> Failure {
         let is_full = |cause: &(dyn std::error::Error + 'static)| {
             let code = cause.downcast_ref::<client::Error>().and_then(client::Error::code);
-            matches!(code, Some(Code::NoServers | Code::DiskFull))
+            code == Some(Code::DiskFull)
                 || cause
                     .downcast_ref::<std::io::Error>()
                     .is_some_and(|io| io.kind() == ErrorKind::StorageFull)
                 || cause.downcast_ref() == Some(&rustix::io::Errno::NOSPC)
         };
+        // The library gives up on too few servers as soon as the commands do.
+        let lacks_servers = |cause: &(dyn std::error::Error + 'static)| {
+            cause.downcast_ref::<client::Error>().and_then(client::Error::code) == Some(Code::NoServers)
+        };
         let class = match error.downcast_ref() {
             Some(DataFinding::Damaged) => FailureClass::WrongData,
             _ if error.chain().any(is_full) => FailureClass::NoSpace,
-            _ if error.is::<Unanswered>() => FailureClass::Unanswered,
+            _ if error.is::<Unanswered>() || error.chain().any(lacks_servers) => FailureClass::Unanswered,
             _ => FailureClass::Other,
         };
         Failure { class, text: format!("{error:#}") }
