@@ -115,11 +115,9 @@ impl KernelView {
         thread: u32,
         began: Instant,
     ) -> Outcome<()> {
-        let stale = self.recent_names.stale_name(attr, &place, thread, began.elapsed());
-        // After `ESTALE` the kernel looks up both names anew, but only once. So that attempt must not find the
-        // former name here.
-        self.recent_names.record(attr, place, Some(thread));
-        if let Some(EntryName { directory, name }) = stale {
+        if let Some(EntryName { directory, name }) =
+            self.recent_names.stale_name(attr, &place, thread, began.elapsed())
+        {
             let renames = client::task::spawn_blocking(move || CallingProcess(thread).is_renaming()).await;
             if renames.ok().flatten() != Some(false) {
                 let view = self.clone();
@@ -129,6 +127,7 @@ impl KernelView {
                 }
             }
         }
+        self.recent_names.record(attr, place, Some(thread));
         Ok(())
     }
 }
