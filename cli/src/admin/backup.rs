@@ -134,5 +134,5 @@ async fn fetch(client: &Client, file: &mut File, path: &Path) -> anyhow::Result<
             }
         }
     }
-    bail!("the leader of the masters changes too often; try again later")
+    bail!("the leader of the masters changes too often, or too many backups run at once; try again later")
 }

@@ -48,7 +48,8 @@ impl Backup<'_> {
     /// The next part of the copy; empty after the last one.
     ///
     /// # Errors
-    /// `NotFound` if the leading master has changed in the meantime. Then begin a new copy.
+    /// `NotFound` if the leading master has changed in the meantime, or has given up the copy because the caller
+    /// paused. Then begin a new copy.
     pub async fn next(&mut self) -> Result<Vec<u8>> {
         let request = MasterRequest::Backup { id: self.id, from: self.offset };
         let bytes = unpack!(self.client.ask(request).await?, Backup, "backup")?;

@@ -25,6 +25,8 @@ const PIECES_AHEAD: usize = 2;
 const BACKUPS_MAX: usize = 4;
 /// A backup is dropped if its client has not asked for anything for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// After this idle time, a backup gives its place to a new one. A client that fails does not say so.
+const YIELDS_AFTER: Duration = Duration::from_secs(5);
 
 struct Transfer {
     pieces: mpsc::Receiver<Vec<u8>>,
@@ -49,16 +51,17 @@ impl Transfer {
     }
 }
 
-/// Backups by the number that the client has chosen, and when each was last asked for.
+/// Backups by the number that the client has chosen, and when each had its last request or reply.
 type Transfers = BTreeMap<u64, (Instant, Arc<tokio::sync::Mutex<Transfer>>)>;
 
-/// Forgets the oldest backup that was sent to its end, and is only kept in case the last reply was lost.
-/// Returns whether there was one.
-fn forget_finished(known: &mut Transfers) -> bool {
-    let finished =
-        known.iter().filter(|(_, (_, transfer))| transfer.try_lock().is_ok_and(|t| t.is_finished()));
-    let oldest = finished.map(|(id, (last_request, _))| (*last_request, *id)).min();
-    oldest.and_then(|(_, id)| known.remove(&id)).is_some()
+/// Forgets one backup that its client probably needs no more, and returns whether there was one. Finished backups
+/// go first: they are only kept in case the last reply was lost.
+fn make_room(known: &mut Transfers) -> bool {
+    let unused = known.iter().filter_map(|(id, (last_used, transfer))| {
+        let is_finished = transfer.try_lock().ok()?.is_finished();
+        (is_finished || last_used.elapsed() >= YIELDS_AFTER).then_some((!is_finished, *last_used, *id))
+    });
+    unused.min().and_then(|(_, _, id)| known.remove(&id)).is_some()
 }
 
 #[derive(Clone, Default)]
@@ -74,9 +77,9 @@ impl Backups {
     ) -> MasterReply {
         let transfer = {
             let mut known = self.0.lock();
-            known.retain(|_, (last_request, _)| last_request.elapsed() < IDLE_TIMEOUT);
+            known.retain(|_, (last_used, _)| last_used.elapsed() < IDLE_TIMEOUT);
             if from == 0 && !known.contains_key(&id) {
-                if known.len() >= BACKUPS_MAX && !forget_finished(&mut known) {
+                if known.len() >= BACKUPS_MAX && !make_room(&mut known) {
                     return MasterReply::refused(Code::Busy, "other backups are being made");
                 }
                 let (description, state) = copy();
@@ -88,16 +91,18 @@ impl Backups {
             }
 
             match known.get_mut(&id) {
-                Some((last_request, transfer)) => {
-                    *last_request = Instant::now();
+                Some((last_used, transfer)) => {
+                    *last_used = Instant::now();
                     transfer.clone()
                 }
-                // The backup was begun by another leader.
+                // The backup was begun by another leader, or was idle for too long.
                 None => return MasterReply::refused(Code::NotFound, "this backup"),
             }
         };
 
-        let piece = transfer.lock().await.piece(from).await;
+        let mut transfer = transfer.lock().await;
+        let piece = transfer.piece(from).await;
+        self.0.lock().entry(id).and_modify(|(last_used, _)| *last_used = Instant::now());
         match piece {
             Some(bytes) => MasterReply::Backup(bytes),
             None => MasterReply::refused(Code::BadArgument, "a piece that was not next"),
@@ -106,7 +111,7 @@ impl Backups {
 
     /// Drops a backup when its client has left. Then the thread that encodes it ends as well.
     async fn expire(self, id: u64) {
-        while self.0.lock().get(&id).is_some_and(|(last_request, _)| last_request.elapsed() < IDLE_TIMEOUT) {
+        while self.0.lock().get(&id).is_some_and(|(last_used, _)| last_used.elapsed() < IDLE_TIMEOUT) {
             tokio::time::sleep(IDLE_TIMEOUT / 4).await;
         }
         self.0.lock().remove(&id);

@@ -4,7 +4,7 @@
 use crate::faults::master_recovery::{recover, recover_with};
 use crate::support::cairn;
 use crate::support::test_cluster::TestCluster;
-use crate::support::wait::until;
+use crate::support::wait::{ensure, until, within};
 use crate::tools::private_keys::private_keys_in;
 use common::FileId;
 use common::wire::access::{Rights, Role};
@@ -12,6 +12,7 @@ use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 fn cat(c: &TestCluster, path: &str) -> String {
     String::from_utf8(c.cairn(&["cat", path]).stdout).unwrap()
@@ -206,6 +207,24 @@ fn check(file: &Path) -> Result<(), String> {
     let args = ["--cluster", "/no/such/cluster", "admin", "backup", "--check"];
     let out = Command::new(cairn()).args(args).arg(file).output().unwrap();
     if out.status.success() { Ok(()) } else { Err(String::from_utf8(out.stderr).unwrap()) }
+}
+
+/// A client whose disk is full stops after the first piece, and does not tell the master.
+#[test]
+fn abandoned_backups_do_not_prevent_the_next_one() {
+    let c = TestCluster::start(1, 1);
+    c.runtime.block_on(async {
+        for _ in 0..4 {
+            assert!(!c.client.admin().backup().await.unwrap().next().await.unwrap().is_empty());
+        }
+    });
+    let file = c.cluster.dir().join("backup");
+    // The master drops any idle backup after twice this time.
+    within(Duration::from_secs(30), || {
+        let out = c.cairn(&["admin", "backup", file.to_str().unwrap()]);
+        ensure(out.status.success(), || format!("{out:?}"))
+    });
+    assert_eq!(check(&file), Ok(()));
 }
 
 #[test]
