@@ -89,7 +89,7 @@ impl WriteLosses {
 
     pub fn add(&self, file: FileId, errno: Errno) {
         // The sync or close of a killed program can go on after its handle's release, and find the file closed.
-        // Nothing is lost then: the release has flushed the file, and has saved any error.
+        // That is no loss: the release has flushed the file, and saves its own error.
         if errno == Errno::EBADF {
             return;
         }

@@ -64,6 +64,19 @@ impl RecentNames {
         });
     }
 
+    /// Records that a thread's lookup of `place` gets `ESTALE`, because it may hold the file by its `former` name.
+    ///
+    /// If the kernel had another file cached at `place`, it repeats only this lookup, which must fail again. So the
+    /// former name stays with the thread. A restarted system call replaces it when it looks up a directory or the
+    /// source, and must then not find it by the file.
+    fn on_refused_lookup(&self, attr: &Attr, place: EntryName, thread: u32, former: ResolvedName) {
+        // The threads of other PID namespaces share the number 0, and replace each other's entry.
+        if thread != 0 {
+            self.record(attr, place, None);
+            self.with_tables(|state| _ = state.by_thread.insert(thread, former));
+        }
+    }
+
     pub fn on_failed_lookup(&self, thread: u32) {
         self.with_tables(|state| _ = state.by_thread.remove(&thread));
     }
@@ -86,7 +99,13 @@ impl RecentNames {
 
     /// The former name of a file that is now at `place`, if the thread may just have resolved that former
     /// name.
-    fn stale_name(&self, attr: &Attr, place: &EntryName, thread: u32, took: Duration) -> Option<EntryName> {
+    fn stale_name(
+        &self,
+        attr: &Attr,
+        place: &EntryName,
+        thread: u32,
+        took: Duration,
+    ) -> Option<ResolvedName> {
         let has_one = attr.kind == FileKind::Directory || attr.links <= 1;
         let is_old = |resolved: &&ResolvedName| {
             resolved.file == attr.file
@@ -100,7 +119,7 @@ impl RecentNames {
                 .get(&attr.file)
                 .filter(|_| took > SLOW_LOOKUP_AFTER || thread == 0)
                 .filter(is_old);
-            by_thread.or(by_any).map(|resolved| resolved.name.clone())
+            by_thread.or(by_any).cloned()
         })
     }
 }
@@ -115,14 +134,14 @@ impl KernelView {
         thread: u32,
         began: Instant,
     ) -> Outcome<()> {
-        if let Some(EntryName { directory, name }) =
-            self.recent_names.stale_name(attr, &place, thread, began.elapsed())
-        {
+        if let Some(former) = self.recent_names.stale_name(attr, &place, thread, began.elapsed()) {
             let renames = client::task::spawn_blocking(move || CallingProcess(thread).is_renaming()).await;
             if renames.ok().flatten() != Some(false) {
                 let view = self.clone();
+                let EntryName { directory, name } = former.name.clone();
                 let dropped = tokio::spawn(async move { view.invalidate_name(directory, name).await });
                 if tokio::time::timeout(INVALIDATION_TIMEOUT, dropped).await.is_err() {
+                    self.recent_names.on_refused_lookup(attr, place, thread, former);
                     return Err(Errno::ESTALE);
                 }
             }
@@ -145,7 +164,9 @@ mod tests {
     fn a_name_is_outdated_if_the_thread_reaches_the_file_by_another_one() {
         let names = RecentNames::default();
         let soon = Duration::ZERO;
-        let stale_name = |attr: &Attr, thread, took| names.stale_name(attr, &entry_name("run"), thread, took);
+        let stale_name = |attr: &Attr, thread, took| {
+            names.stale_name(attr, &entry_name("run"), thread, took).map(|former| former.name)
+        };
         assert_eq!(stale_name(&ATTR, 1, soon), None, "it was told no name");
 
         names.record(&ATTR, entry_name("new"), Some(1));
@@ -161,6 +182,19 @@ mod tests {
         assert_eq!(stale_name(&Attr { ctime_ns: ATTR.ctime_ns + 1, ..two }, 1, soon), new);
         names.on_failed_lookup(1);
         assert_eq!((stale_name(&ATTR, 1, soon), names.last_name(ATTR.file)), (None, Some(entry_name("new"))));
+    }
+
+    #[test]
+    fn a_refused_lookup_fails_again_until_the_system_call_is_restarted() {
+        let names = RecentNames::default();
+        let slow = 2 * SLOW_LOOKUP_AFTER;
+        let stale_name = |took| names.stale_name(&ATTR, &entry_name("run"), 1, took);
+        names.record(&ATTR, entry_name("new"), None);
+        names.on_refused_lookup(&ATTR, entry_name("run"), 1, stale_name(slow).unwrap());
+        assert!(stale_name(Duration::ZERO).is_some(), "the kernel may repeat only this lookup");
+
+        names.record(&Attr { file: FileId(ATTR.file.0 + 1), ..ATTR }, entry_name("directory"), Some(1));
+        assert_eq!(stale_name(slow), None);
     }
 
     #[test]

@@ -7,26 +7,40 @@ use std::io::{self};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-/// Programs on both machines take a job by moving it from `new` to `run`. Only one of them succeeds.
 #[test]
 fn each_job_is_taken_by_one_program() {
+    take_jobs(5000, false);
+}
+
+/// If the kernel has the target cached, an error makes it repeat only that lookup, and not the system call.
+#[test]
+fn each_job_is_taken_by_one_program_if_it_replaces_a_file() {
+    take_jobs(2000, true);
+}
+
+/// Programs on both machines take a job by moving it from `new` to `run`. Only one of them succeeds.
+fn take_jobs(jobs: usize, has_targets: bool) {
     if !require(&[Need::Fuse]) {
         return;
     }
-    const JOBS: usize = 5000;
     const PROGRAMS: usize = 50;
     let two = Two::of(MountedCluster::start(1, 3, &[]), &[]);
     for dir in ["new", "run"] {
         fs::create_dir(two.a(dir)).unwrap();
     }
     two.a.runtime.block_on(async {
-        let paths: Vec<_> = (0..JOBS).map(|n| format!("/new/{n}").into_bytes()).collect();
+        let paths_in = |dir| (0..jobs).map(move |n| format!("/{dir}/{n}").into_bytes());
+        let paths: Vec<_> = paths_in("new").chain(paths_in("run").filter(|_| has_targets)).collect();
         for made in futures::future::join_all(paths.iter().map(|path| two.a.client.create(path, true))).await
         {
             made.unwrap();
         }
     });
-    let taken: Vec<_> = (0..JOBS).map(|_| AtomicUsize::new(0)).collect();
+    for target in (0..jobs).filter(|_| has_targets).map(|n| format!("run/{n}")) {
+        fs::metadata(two.a(&target)).unwrap();
+        fs::metadata(two.b(&target)).unwrap();
+    }
+    let taken: Vec<_> = (0..jobs).map(|_| AtomicUsize::new(0)).collect();
     let take = |program: usize| {
         let at = |dir| match program % 2 {
             0 => two.a(dir),
@@ -34,7 +48,7 @@ fn each_job_is_taken_by_one_program() {
         };
         let new = at("new");
         let run = at("run");
-        for n in (program / 2..JOBS).step_by(PROGRAMS / 2) {
+        for n in (program / 2..jobs).step_by(PROGRAMS / 2) {
             let name = n.to_string();
             match fs::rename(new.join(&name), run.join(&name)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
