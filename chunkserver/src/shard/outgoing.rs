@@ -10,7 +10,7 @@ use crate::shard::reader::FrameReader;
 use crate::shard::transport::Transport;
 use bytes::Bytes;
 use chunkserver_core::io::Input;
-use chunkserver_core::server::backlog::{BacklogWatch, LinkClass, SAMPLE_INTERVAL, SentBytes};
+use chunkserver_core::server::backlog::{BacklogWatch, LinkClass, SAMPLE_INTERVAL, SentBytes, is_stuck};
 use common::wire::chunk_chunk::Peer;
 use common::wire::frame::Kind;
 use common::wire::{self, Caller, Hello};
@@ -26,9 +26,6 @@ use std::time::Duration;
 const DIAL_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long to wait for a new address from the masters after a connection attempt has failed.
 const NEW_ADDRESS_WAIT: Duration = Duration::from_millis(100);
-/// After so many retransmissions without an answer, which take 3 s, the next one is as far away. TCP doubles that
-/// time further, so a connection would stay silent after an outage of the network for as long as that has lasted.
-const UNANSWERED_MAX: u8 = 4;
 
 /// Queues a message to another store. The first message makes the connection.
 pub fn send(shard: &Rc<Shard>, to: StoreId, msg: &Peer, data: Vec<Bytes>) {
@@ -157,8 +154,8 @@ async fn watch_backlog(
         let written = queue.written_bytes();
         let queued = written + queue.unwritten_bytes();
         let bytes = match transport.kernel_queue().await {
-            Ok(kernel) if is_stuck(&kernel) && is_reachable(&shard, peer).await => {
-                if transport.kernel_queue().await.is_ok_and(|kernel| is_stuck(&kernel)) {
+            Ok(kernel) if is_stuck(kernel.unanswered) && is_reachable(&shard, peer).await => {
+                if transport.kernel_queue().await.is_ok_and(|kernel| is_stuck(kernel.unanswered)) {
                     tracing::info!(%peer, "a connection is stuck, although the store can be reached: replacing it");
                     // Notices were sent for this backlog, so their connection is stuck, too.
                     let notices = shard.peer_links.borrow().get(&(peer, LinkClass::BacklogNotices)).cloned();
@@ -176,10 +173,6 @@ async fn watch_backlog(
             shard.feed(Input::PeerBacklog { peer, is_bulk: class == LinkClass::Bulk, oldest });
         }
     }
-}
-
-fn is_stuck(kernel: &KernelQueue) -> bool {
-    kernel.unanswered >= UNANSWERED_MAX
 }
 
 /// Whether a new connection can be made. So a link that is only full keeps its connections, and their queues.

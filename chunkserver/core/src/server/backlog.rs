@@ -6,6 +6,14 @@ use std::collections::VecDeque;
 
 /// How often the I/O layer looks at a connection with undelivered data.
 pub const SAMPLE_INTERVAL: Span = Span::from_ms(100);
+/// After so many retransmissions without an answer, which take 3 s, the next one is as far away. TCP doubles that
+/// time further, so a connection would stay silent after an outage of the network for as long as that has lasted.
+const UNANSWERED_MAX: u8 = 4;
+
+/// Whether a connection with so many unanswered retransmissions is to be replaced, once a new one can be made.
+pub fn is_stuck(unanswered: u8) -> bool {
+    unanswered >= UNANSWERED_MAX
+}
 
 /// The connections to another store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
