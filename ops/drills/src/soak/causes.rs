@@ -29,9 +29,9 @@ pub(super) struct Effect {
     pub stores: Vec<usize>,
     /// Whether a disk of these hosts hangs or has failed. A server can end for that, or fail to start.
     pub fails_disk: bool,
-    /// Whether a machine with mounts may not reach the cluster.
-    pub cuts_client: bool,
-    /// Whether that machine has programs with locks.
+    /// The machines with mounts that may not reach the cluster.
+    pub cut_clients: Vec<String>,
+    /// Whether one of them has programs with locks.
     pub cuts_lock_holder: bool,
     /// Whether it fills links or disks, so that large transfers get only their share.
     pub is_load: bool,
@@ -235,8 +235,9 @@ impl Causes {
     }
 
     /// Whether a machine with mounts may have got no answer from the masters.
-    pub fn may_miss_masters(&self, time: Range<Duration>) -> bool {
-        self.has(&time, OUTAGE_TAIL, |cause| cause.effect.cuts_client) || self.lacks_majority(time)
+    pub fn may_miss_masters(&self, machine: &str, time: Range<Duration>) -> bool {
+        self.has(&time, OUTAGE_TAIL, |cause| cause.effect.cut_clients.iter().any(|cut| cut == machine))
+            || self.lacks_majority(time)
     }
 
     /// Each two causes that the masters have not called safe together, and each cause with itself.
@@ -265,9 +266,10 @@ impl Causes {
             Effect { stores, .. } if needs.has_two_replicas && !stores.is_empty() => {
                 Some(cause.time_until_healed())
             }
-            Effect { stops_all: true, .. }
-            | Effect { cuts_client: true, .. }
-            | Effect { lacks_space: true, .. } => Some(cause.time(OUTAGE_TAIL)),
+            Effect { stops_all: true, .. } | Effect { lacks_space: true, .. } => {
+                Some(cause.time(OUTAGE_TAIL))
+            }
+            Effect { cut_clients, .. } if !cut_clients.is_empty() => Some(cause.time(OUTAGE_TAIL)),
             Effect { is_load: true, .. } if needs.is_large => Some(cause.time(Duration::ZERO)),
             _ => None,
         });

@@ -73,8 +73,11 @@ impl<'a> Scene<'a> {
         Effect {
             masters: hosts.iter().filter(|host| host.has_master()).map(|host| host.index).collect(),
             stores: hosts.iter().map(|host| host.index).collect(),
-            cuts_client: site.net().is_some()
-                && hosts.iter().any(|host| mount_machines.contains(&&*host.name)),
+            cut_clients: hosts
+                .iter()
+                .map(|host| host.name.clone())
+                .filter(|name| site.net().is_some() && mount_machines.contains(&name.as_str()))
+                .collect(),
             ..Effect::default()
         }
     }
@@ -199,8 +202,11 @@ impl<'a> Scene<'a> {
             Action::CutClient => {
                 let machine = self.run.site.mount_machines()[0];
                 self.announce(machine);
-                let cause =
-                    self.run.begin(Effect { cuts_client: true, cuts_lock_holder: true, ..Effect::default() });
+                let cause = self.run.begin(Effect {
+                    cut_clients: vec![machine.into()],
+                    cuts_lock_holder: true,
+                    ..Effect::default()
+                });
                 let _cable = self.run.site.pull_cable(machine)?;
                 self.last(&cause, host, &[]).map(|()| Ending::Done)
             }

@@ -66,7 +66,7 @@ impl<'a> Scene<'a> {
         match self.step.action {
             Action::Restart => {
                 self.announce(&host.name);
-                let _cause = self.run.begin(Effect { cuts_client: false, ..self.effect_of_absent(&[host]) });
+                let _cause = self.run.begin(Effect { cut_clients: vec![], ..self.effect_of_absent(&[host]) });
                 self.stop(&host.servers()).map(|_| Ending::Done)
             }
             Action::Maintenance => self.maintain(host),
@@ -224,7 +224,7 @@ impl<'a> Scene<'a> {
         self.destroy(host)?;
         let lasted = self.last(&off, host, STORE_SIGNS);
 
-        let absent = run.begin(Effect { cuts_client: false, ..self.effect_of_absent(&[host]) });
+        let absent = run.begin(Effect { cut_clients: vec![], ..self.effect_of_absent(&[host]) });
         drop((cable, off));
         self.remove_master(host)?;
         self.revoke(infos[0].server)?;

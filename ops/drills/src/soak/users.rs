@@ -388,7 +388,7 @@ impl Users {
         workers[index] = run.retry(|| local.worker())?;
         // The new worker has to reach the masters, and the former one to save its data.
         let is_explained = if answer.text.contains("has not reached the masters") {
-            run.causes().may_miss_masters(run.since(began))
+            run.causes().may_miss_masters(machine, run.since(began))
         } else {
             run.now() - began >= NO_ANSWER_AFTER
                 && run.causes().has_outage(needs_of(SCRATCH_FILES), run.since(began))
