@@ -167,6 +167,7 @@ impl Filesystem for Dispatcher {
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         let Some((call, reply)) = self.admit(req, Op::Getattr, reply) else { return };
+        self.view.recent_names().on_getattr(req.pid());
         lookups::getattr(call, req, ino, fh, &self.settings, reply);
     }
 

@@ -157,7 +157,7 @@ impl KernelView {
         self.notify_kernel(expire).await;
     }
 
-    /// Invalidates the kernel's attributes of an open file. Never blocks.
+    /// Invalidates the kernel's attributes of an inode that is in use. Never blocks.
     pub fn invalidate_open_attr(&self, id: FileId) {
         if let Some(kernel) = self.kernel.get() {
             kernel.invalidate_attr(self.ino(id));

@@ -6,7 +6,11 @@
 //!
 //! So when a renaming thread reaches one file by two names, the mount invalidates the first name. If the
 //! rename's directory lock blocks the invalidation, the lookup fails with `ESTALE`, and the kernel restarts
-//! the system call.
+//! the system call, but only once. So the former name has to be forgotten by then.
+//!
+//! It must not be forgotten earlier: if the lookup has revalidated a cached name, the kernel repeats only that
+//! lookup, which has to fail again. Three events prove that the attempt is over: the thread looks up something
+//! else, it asks for attributes, or the invalidation gets the lock.
 
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome};
 use crate::view::KernelView;
@@ -14,7 +18,7 @@ use client::{Attr, FileKind};
 use common::FileId;
 use common::wire::cache::CACHE_ANSWER_MS;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -33,12 +37,20 @@ struct ResolvedName {
     ctime_ns: i64,
 }
 
+impl ResolvedName {
+    fn new(attr: &Attr, name: EntryName) -> ResolvedName {
+        ResolvedName { file: attr.file, name, ctime_ns: attr.ctime_ns }
+    }
+}
+
 #[derive(Default)]
 struct NameTables {
     /// The last name of each file.
     by_file: HashMap<FileId, ResolvedName>,
     /// The result of each thread's last lookup.
     by_thread: HashMap<u32, ResolvedName>,
+    /// The threads whose last lookup got `ESTALE`. They keep the former name in `by_thread`.
+    refused: HashSet<u32>,
 }
 
 /// The name last sent to the kernel, for each file and each thread.
@@ -52,12 +64,13 @@ impl RecentNames {
 
     /// Records a name that is sent to the kernel. `thread` is set if it answers a lookup.
     pub fn record(&self, attr: &Attr, place: EntryName, thread: Option<u32>) {
-        let resolved = ResolvedName { file: attr.file, name: place, ctime_ns: attr.ctime_ns };
+        let resolved = ResolvedName::new(attr, place);
         self.with_tables(|state| {
             if state.by_file.len().max(state.by_thread.len()) >= RECENT_NAMES_MAX {
                 *state = NameTables::default();
             }
             if let Some(thread) = thread {
+                state.refused.remove(&thread);
                 state.by_thread.insert(thread, resolved.clone());
             }
             state.by_file.insert(attr.file, resolved);
@@ -65,20 +78,43 @@ impl RecentNames {
     }
 
     /// Records that a thread's lookup of `place` gets `ESTALE`, because it may hold the file by its `former` name.
-    ///
-    /// If the kernel had another file cached at `place`, it repeats only this lookup, which must fail again. So the
-    /// former name stays with the thread. A restarted system call replaces it when it looks up a directory or the
-    /// source, and must then not find it by the file.
     fn on_refused_lookup(&self, attr: &Attr, place: EntryName, thread: u32, former: ResolvedName) {
-        // The threads of other PID namespaces share the number 0, and replace each other's entry.
+        // The threads of other PID namespaces share the number 0, so their requests prove nothing.
         if thread != 0 {
             self.record(attr, place, None);
-            self.with_tables(|state| _ = state.by_thread.insert(thread, former));
+            self.with_tables(|state| {
+                state.by_thread.insert(thread, former);
+                state.refused.insert(thread);
+            });
         }
     }
 
+    pub fn on_getattr(&self, thread: u32) {
+        self.with_tables(|state| {
+            if state.refused.remove(&thread) {
+                state.by_thread.remove(&thread);
+            }
+        });
+    }
+
+    /// Forgets a name that the kernel has dropped under its directory's lock, so that no rename holds it.
+    fn on_invalidated(&self, former: &ResolvedName, thread: u32, now: ResolvedName) {
+        self.with_tables(|state| {
+            if state.by_thread.get(&thread) == Some(former) {
+                state.by_thread.remove(&thread);
+                state.refused.remove(&thread);
+            }
+            if let Some(last) = state.by_file.get_mut(&former.file).filter(|last| *last == former) {
+                *last = now;
+            }
+        });
+    }
+
     pub fn on_failed_lookup(&self, thread: u32) {
-        self.with_tables(|state| _ = state.by_thread.remove(&thread));
+        self.with_tables(|state| {
+            state.by_thread.remove(&thread);
+            state.refused.remove(&thread);
+        });
     }
 
     pub fn last_name(&self, file: FileId) -> Option<EntryName> {
@@ -138,9 +174,15 @@ impl KernelView {
             let renames = client::task::spawn_blocking(move || CallingProcess(thread).is_renaming()).await;
             if renames.ok().flatten() != Some(false) {
                 let view = self.clone();
-                let EntryName { directory, name } = former.name.clone();
-                let dropped = tokio::spawn(async move { view.invalidate_name(directory, name).await });
+                let old = former.clone();
+                let new = ResolvedName::new(attr, place.clone());
+                let dropped = tokio::spawn(async move {
+                    view.invalidate_name(old.name.directory, old.name.name.clone()).await;
+                    view.recent_names.on_invalidated(&old, thread, new);
+                });
                 if tokio::time::timeout(INVALIDATION_TIMEOUT, dropped).await.is_err() {
+                    // Then a restart asks for these attributes, also if its path has no directory to look up.
+                    self.invalidate_open_attr(place.directory);
                     self.recent_names.on_refused_lookup(attr, place, thread, former);
                     return Err(Errno::ESTALE);
                 }
@@ -193,8 +235,27 @@ mod tests {
         names.on_refused_lookup(&ATTR, entry_name("run"), 1, stale_name(slow).unwrap());
         assert!(stale_name(Duration::ZERO).is_some(), "the kernel may repeat only this lookup");
 
-        names.record(&Attr { file: FileId(ATTR.file.0 + 1), ..ATTR }, entry_name("directory"), Some(1));
+        names.on_getattr(1);
         assert_eq!(stale_name(slow), None);
+
+        names.record(&ATTR, entry_name("new"), Some(1));
+        names.on_getattr(1);
+        assert!(stale_name(Duration::ZERO).is_some(), "an NFS server asks between the two lookups");
+    }
+
+    #[test]
+    fn only_the_invalidation_ends_the_refusal_of_an_unknown_thread() {
+        let names = RecentNames::default();
+        let stale_name = || names.stale_name(&ATTR, &entry_name("run"), 0, Duration::ZERO);
+        names.record(&ATTR, entry_name("new"), Some(0));
+        let former = stale_name().unwrap();
+        names.on_refused_lookup(&ATTR, entry_name("run"), 0, former.clone());
+        names.on_getattr(0);
+        names.on_failed_lookup(0);
+        assert_eq!(stale_name().as_ref(), Some(&former));
+
+        names.on_invalidated(&former, 0, ResolvedName::new(&ATTR, entry_name("run")));
+        assert_eq!(stale_name(), None);
     }
 
     #[test]

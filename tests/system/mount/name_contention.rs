@@ -7,6 +7,20 @@ use std::io::{self};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
+/// The rename holds the lock of the directory, so the mount cannot invalidate the former name.
+#[test]
+fn a_program_renames_a_file_that_it_has_known_by_another_name() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = MountedCluster::start(1, 3, &[]);
+    m.runtime.block_on(m.client.write("/first", b"data")).unwrap();
+    fs::metadata(m.at("first")).unwrap();
+    m.runtime.block_on(m.client.rename(b"/first", b"/second", false)).unwrap();
+    fs::rename(m.at("second"), m.at("third")).unwrap();
+    assert_eq!(fs::read(m.at("third")).unwrap(), b"data");
+}
+
 #[test]
 fn each_job_is_taken_by_one_program() {
     take_jobs(5000, false);
