@@ -50,7 +50,7 @@ impl Lookups<'_> {
             .known_name(place.directory, &place.name)
             .filter(|_| !self.pending.has_write_behind())?;
         let Some((attr, read_ns)) = found else {
-            recent_names.on_failed_lookup(thread);
+            recent_names.on_failed_lookup(place, thread);
             return Some(Err(Errno::ENOENT));
         };
         let is_plain =
@@ -68,7 +68,7 @@ impl Lookups<'_> {
         let found = self.look_up_name(&place, thread).await;
         match &found {
             Ok(stat) => self.view.check_rename_race(place, &stat.attr, thread, requested_at).await?,
-            Err(_) => self.view.recent_names().on_failed_lookup(thread),
+            Err(_) => self.view.recent_names().on_failed_lookup(&place, thread),
         }
         found
     }

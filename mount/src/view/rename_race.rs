@@ -18,7 +18,7 @@ use client::{Attr, FileKind};
 use common::FileId;
 use common::wire::cache::CACHE_ANSWER_MS;
 use parking_lot::Mutex;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -43,14 +43,58 @@ impl ResolvedName {
     }
 }
 
+/// A thread's last lookup. The kernel repeats a lookup if a revalidation has failed or has found another file.
+struct LastLookup {
+    place: EntryName,
+    found: Option<ResolvedName>,
+    /// What the thread found before it began to look up `place`.
+    found_before: Option<ResolvedName>,
+    /// The former name for which the lookup got `ESTALE`.
+    refused_for: Option<ResolvedName>,
+}
+
+impl LastLookup {
+    /// The possible sources of a rename whose target is `place`.
+    fn sources(&self, place: &EntryName) -> [Option<&ResolvedName>; 2] {
+        if self.place == *place {
+            [self.found_before.as_ref(), self.refused_for.as_ref()]
+        } else {
+            [self.found.as_ref(), None]
+        }
+    }
+
+    fn forget(&mut self, is_outdated: impl Fn(&ResolvedName) -> bool) {
+        for name in [&mut self.found, &mut self.found_before, &mut self.refused_for] {
+            name.take_if(|name| is_outdated(name));
+        }
+    }
+}
+
 #[derive(Default)]
 struct NameTables {
     /// The last name of each file.
     by_file: HashMap<FileId, ResolvedName>,
-    /// The result of each thread's last lookup.
-    by_thread: HashMap<u32, ResolvedName>,
-    /// The threads whose last lookup got `ESTALE`. They keep the former name in `by_thread`.
-    refused: HashSet<u32>,
+    by_thread: HashMap<u32, LastLookup>,
+}
+
+impl NameTables {
+    fn make_room(&mut self) {
+        if self.by_file.len().max(self.by_thread.len()) >= RECENT_NAMES_MAX {
+            *self = NameTables::default();
+        }
+    }
+
+    /// Records a lookup that has found nothing so far.
+    fn add_lookup(&mut self, thread: u32, place: &EntryName) -> &mut LastLookup {
+        let new =
+            |found_before| LastLookup { place: place.clone(), found: None, found_before, refused_for: None };
+        let last = self.by_thread.entry(thread).or_insert_with(|| new(None));
+        let found = last.found.take();
+        if last.place != *place {
+            *last = new(found);
+        }
+        last
+    }
 }
 
 /// The name last sent to the kernel, for each file and each thread.
@@ -66,12 +110,11 @@ impl RecentNames {
     pub fn record(&self, attr: &Attr, place: EntryName, thread: Option<u32>) {
         let resolved = ResolvedName::new(attr, place);
         self.with_tables(|state| {
-            if state.by_file.len().max(state.by_thread.len()) >= RECENT_NAMES_MAX {
-                *state = NameTables::default();
-            }
+            state.make_room();
             if let Some(thread) = thread {
-                state.refused.remove(&thread);
-                state.by_thread.insert(thread, resolved.clone());
+                let last = state.add_lookup(thread, &resolved.name);
+                last.forget(|name| name.file == attr.file);
+                last.found = Some(resolved.clone());
             }
             state.by_file.insert(attr.file, resolved);
         });
@@ -81,17 +124,14 @@ impl RecentNames {
     fn on_refused_lookup(&self, attr: &Attr, place: EntryName, thread: u32, former: ResolvedName) {
         // The threads of other PID namespaces share the number 0, so their requests prove nothing.
         if thread != 0 {
-            self.record(attr, place, None);
-            self.with_tables(|state| {
-                state.by_thread.insert(thread, former);
-                state.refused.insert(thread);
-            });
+            self.record(attr, place.clone(), None);
+            self.with_tables(|state| state.add_lookup(thread, &place).refused_for = Some(former));
         }
     }
 
     pub fn on_getattr(&self, thread: u32) {
         self.with_tables(|state| {
-            if state.refused.remove(&thread) {
+            if state.by_thread.get(&thread).is_some_and(|last| last.refused_for.is_some()) {
                 state.by_thread.remove(&thread);
             }
         });
@@ -100,20 +140,17 @@ impl RecentNames {
     /// Forgets a name that the kernel has dropped under its directory's lock, so that no rename holds it.
     fn on_invalidated(&self, former: &ResolvedName, thread: u32, now: ResolvedName) {
         self.with_tables(|state| {
-            if state.by_thread.get(&thread) == Some(former) {
-                state.by_thread.remove(&thread);
-                state.refused.remove(&thread);
-            }
+            state.by_thread.entry(thread).and_modify(|last| last.forget(|name| name == former));
             if let Some(last) = state.by_file.get_mut(&former.file).filter(|last| *last == former) {
                 *last = now;
             }
         });
     }
 
-    pub fn on_failed_lookup(&self, thread: u32) {
+    pub fn on_failed_lookup(&self, place: &EntryName, thread: u32) {
         self.with_tables(|state| {
-            state.by_thread.remove(&thread);
-            state.refused.remove(&thread);
+            state.make_room();
+            state.add_lookup(thread, place);
         });
     }
 
@@ -149,7 +186,8 @@ impl RecentNames {
                 && (has_one || resolved.ctime_ns != attr.ctime_ns)
         };
         self.with_tables(|state| {
-            let by_thread = state.by_thread.get(&thread).filter(is_old);
+            let sources = state.by_thread.get(&thread).map(|last| last.sources(place)).unwrap_or_default();
+            let by_thread = sources.into_iter().flatten().find(is_old);
             let by_any = state
                 .by_file
                 .get(&attr.file)
@@ -222,7 +260,7 @@ mod tests {
         let two = Attr { links: 2, ..ATTR };
         assert_eq!(stale_name(&two, 1, soon), None, "both lead there");
         assert_eq!(stale_name(&Attr { ctime_ns: ATTR.ctime_ns + 1, ..two }, 1, soon), new);
-        names.on_failed_lookup(1);
+        names.on_failed_lookup(&entry_name("other"), 1);
         assert_eq!((stale_name(&ATTR, 1, soon), names.last_name(ATTR.file)), (None, Some(entry_name("new"))));
     }
 
@@ -244,6 +282,25 @@ mod tests {
     }
 
     #[test]
+    fn the_source_is_remembered_whatever_the_revalidation_of_the_target_finds() {
+        let names = RecentNames::default();
+        let other = Attr { file: FileId(ATTR.file.0 + 1), ..ATTR };
+        let stale_name =
+            || names.stale_name(&ATTR, &entry_name("run"), 1, Duration::ZERO).map(|former| former.name);
+        names.record(&ATTR, entry_name("new"), Some(1));
+
+        names.on_failed_lookup(&entry_name("run"), 1);
+        assert_eq!(stale_name(), Some(entry_name("new")));
+        names.record(&other, entry_name("run"), Some(1));
+        assert_eq!(stale_name(), Some(entry_name("new")));
+        names.on_refused_lookup(&other, entry_name("run"), 1, ResolvedName::new(&other, entry_name("third")));
+        assert_eq!(stale_name(), Some(entry_name("new")));
+
+        names.record(&ATTR, entry_name("run"), Some(1));
+        assert_eq!(stale_name(), None);
+    }
+
+    #[test]
     fn only_the_invalidation_ends_the_refusal_of_an_unknown_thread() {
         let names = RecentNames::default();
         let stale_name = || names.stale_name(&ATTR, &entry_name("run"), 0, Duration::ZERO);
@@ -251,7 +308,7 @@ mod tests {
         let former = stale_name().unwrap();
         names.on_refused_lookup(&ATTR, entry_name("run"), 0, former.clone());
         names.on_getattr(0);
-        names.on_failed_lookup(0);
+        names.on_failed_lookup(&entry_name("other"), 0);
         assert_eq!(stale_name().as_ref(), Some(&former));
 
         names.on_invalidated(&former, 0, ResolvedName::new(&ATTR, entry_name("run")));
