@@ -2,7 +2,6 @@
 //! the main thread, which renews leases, never wait for each other.
 
 use crate::server::Master;
-use common::StoreId;
 use common::limits::{DISK_HUNG_MS, ELECTION_MS_MAX};
 use common::metrics::*;
 use common::wire::Caller;
@@ -16,7 +15,7 @@ use master_core::overload::Resource;
 use master_core::{Metadata, QuotaUse, StoreState, WATCHED_QUOTAS_MAX, erasure_report};
 use master_dashboard::{Dashboard, Host, one_at_a_time};
 use openraft::async_runtime::watch::WatchReceiver;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -137,7 +136,7 @@ fn export_metrics(master: &Master, page: &mut Page) {
 
     if leads {
         let state = master.leader.state().clone();
-        export_cluster(page, &state, &master.leader.live_stores(&state), master.leader.log_time_ns());
+        export_cluster(page, &state, master.leader.log_time_ns());
         export_quotas(page, &QuotaUse::of_all(&state, master.leader.log_time_ns()));
         export_mirrors(page, &state, master.leader.wall_ns());
         if let Some(age_ms) = state.history().backups().age_ms(master.leader.wall_ns()) {
@@ -179,12 +178,13 @@ fn export_problems(page: &mut Page, report: &HealthReport) {
 }
 
 /// `now_ns` is the log's time.
-fn export_cluster(page: &mut Page, state: &Metadata, live: &BTreeSet<StoreId>, now_ns: u64) {
+fn export_cluster(page: &mut Page, state: &Metadata, now_ns: u64) {
     let (files, ..) = state.inode_and_chunk_counts();
     page.add(&CLUSTER_FILES, &[], files);
     page.add(&CLUSTER_CLIENTS, &[], state.journal().client_count());
     page.add(&CLUSTER_TRASH, &[], state.namespace().trash_count());
-    for ReplicaCount { want, live, chunks } in state.storage().replica_counts(|id| live.contains(&id)) {
+    let has_lease = |id| state.storage().store(id).is_some_and(|store| store.session().is_some());
+    for ReplicaCount { want, live, chunks } in state.storage().replica_counts(has_lease) {
         page.add(&CLUSTER_CHUNKS, &[&want.to_string(), &live.to_string()], chunks);
     }
     for (name, stores) in stores_by_state(state, now_ns) {

@@ -67,9 +67,6 @@ const READ_LEASE_MS: u64 = ELECTION_MS_MAX / 2;
 /// A master that has acknowledged no heartbeat for this long counts as down when the group of masters is to
 /// change. In milliseconds.
 const MASTER_LIVE_MS: u64 = 2 * ELECTION_MS_MAX;
-/// A store counts as live if it has a lease and sent a heartbeat within this time, so it has missed three
-/// heartbeats at most.
-pub const STORE_LIVE_WITHIN: Duration = Duration::from_millis(900);
 /// Maximum number of commands that wait for a batch. With more, `propose` waits for a place in the queue.
 const PROPOSALS_MAX: usize = 4096;
 /// If a proposal or a ReadIndex round takes longer, there is no majority.
@@ -552,20 +549,6 @@ impl Leader {
         self.begin_term_if_new();
         let leadership = self.leadership.lock();
         Duration::from_nanos(leadership.leases.term_age(self.now()).0)
-    }
-
-    /// Time since the last heartbeat of the store with this lease.
-    fn silent_for(&self, store: StoreId, session: SessionId) -> Duration {
-        self.begin_term_if_new();
-        let leadership = self.leadership.lock();
-        Duration::from_nanos(leadership.leases.silent_for(self.now(), store, session).0)
-    }
-
-    /// The stores that have a lease and a recent heartbeat.
-    pub fn live_stores(&self, state: &Metadata) -> BTreeSet<StoreId> {
-        let leased = state.storage().all_stores().filter_map(|(id, store)| Some((id, store.session()?)));
-        let live = leased.filter(|(id, session)| self.silent_for(*id, *session) <= STORE_LIVE_WITHIN);
-        live.map(|(id, _)| id).collect()
     }
 
     /// Records when a store's heartbeat was received.

@@ -11,7 +11,7 @@ pub(crate) mod load_history;
 pub(crate) mod metrics;
 
 use crate::directory::DirectoryUuid;
-use crate::leader::{Leader, NotServing, STORE_LIVE_WITHIN};
+use crate::leader::{Leader, NotServing};
 use crate::raft::disk_space::DiskSpace;
 use crate::raft::image::Images;
 use crate::raft::log::LogStore;
@@ -41,6 +41,8 @@ use std::time::{Duration, Instant};
 /// Bytes of an almost full Raft log that are reserved for the cluster itself. Neither clients nor events may
 /// use them.
 pub const LOG_RESERVED_BYTES: u64 = 2 * 1024 * 1024;
+/// How often a report looks whether a silent store has sent a heartbeat.
+const SILENT_STORE_POLL: Duration = Duration::from_millis(50);
 
 pub struct Master {
     /// Proposals, linearizable reads and the leader's volatile state.
@@ -158,18 +160,20 @@ impl Master {
         members.map(|item| self.last_uses.describe(item, latest)).filter(|item| item.is_outdated).collect()
     }
 
-    /// The state, and the stores that are live. A new leader first listens for as long as a live store may be
-    /// silent, because it does not know which heartbeats the previous leader received.
+    /// The state, and the stores that are live. If a store is silent, this waits until it sends a heartbeat, or its
+    /// lease is over.
     pub async fn live_stores(&self) -> Result<(Metadata, BTreeSet<StoreId>), NotServing> {
-        let mut wait = Some(Duration::ZERO);
-        while let Some(rest) = wait {
-            tokio::time::sleep(rest).await;
+        let asked = self.leader.now();
+        loop {
             self.leader.ensure_linearizable().await?;
-            wait = STORE_LIVE_WITHIN.checked_sub(self.leader.led_for()).filter(|rest| !rest.is_zero());
+            let found = self.leader.decide(|leadership, state, now| {
+                leadership.leases.live_stores(now, state, asked).map(|live| (state.clone(), live))
+            });
+            if let Some(found) = found {
+                return Ok(found);
+            }
+            tokio::time::sleep(SILENT_STORE_POLL).await;
         }
-        let state = self.leader.state().clone();
-        let live = self.leader.live_stores(&state);
-        Ok((state, live))
     }
 
     /// The problems of the cluster. Finding the paths of affected files searches whole directories, so

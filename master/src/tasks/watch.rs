@@ -60,7 +60,7 @@ async fn monitor_term(master: &Master, term: u64) {
             master.record_event(new_leader_note(master, term), Some(term)).await;
         }
 
-        // A new leader first waits for the stores' heartbeats. Without a quorum there is no report.
+        // The wait for late heartbeats is no cost of the report. Without a quorum there is no report.
         let is_known = master.live_stores().await.is_ok();
         let began = Instant::now();
         let report = if is_known { master.health_findings().await.ok() } else { None };

@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A store with a heartbeat within this time counts as live.
 const HEARTBEAT_TIMEOUT: Span = Span::from_ms(600);
+/// Reports count a store as up without waiting for it if it has missed three heartbeats at most.
+const STORE_LIVE_WITHIN: Span = Span::from_ms(900);
 /// For this time after a change of leader, or a start of the whole cluster, replicas on stores without a
 /// lease are not removed. The stores are probably about to register.
 const REGISTRATION_GRACE: Span = Span::from_ms(3000);
@@ -118,6 +120,23 @@ impl StoreLeases {
             None if self.term_age(now) <= REGISTRATION_GRACE => StoreLiveness::AwaitingLease,
             _ => StoreLiveness::Unreachable,
         }
+    }
+
+    /// The stores that are up, for a question that arrived at `asked`: those with a heartbeat shortly before that, or
+    /// later. `None` while another store is silent, but still has its lease. Its link may only be full.
+    pub fn live_stores(&self, now: Time, state: &Metadata, asked: Time) -> Option<BTreeSet<StoreId>> {
+        // This leader does not know which heartbeats the previous one received.
+        let recent = Span(now.since(asked).0 + STORE_LIVE_WITHIN.0).min(self.term_age(now));
+        let mut live = BTreeSet::new();
+        for (store, session) in stores_with_lease(state) {
+            let silent = self.silent_for(now, store, session);
+            if silent < recent {
+                live.insert(store);
+            } else if silent <= Span::from_ms(SESSION_MS) {
+                return None;
+            }
+        }
+        Some(live)
     }
 
     /// The leases that have ended because their stores were silent for too long.

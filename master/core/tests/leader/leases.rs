@@ -27,6 +27,38 @@ fn a_lease_ends_2100_ms_after_the_last_heartbeat() {
     assert_eq!(expired(&mut cluster, ms(8101)), [1, 2, 3]);
 }
 
+/// The stores that a report of the time `asked` counts as live, if it can be made at the time `now`.
+fn live(cluster: &Cluster, asked: u64, now: u64) -> Option<Vec<u32>> {
+    let live = cluster.leader.leases.live_stores(ms(now), &cluster.state, ms(asked))?;
+    Some(live.into_iter().map(|store| store.0).collect())
+}
+
+#[test]
+fn a_report_waits_for_a_silent_store_until_its_lease_is_over() {
+    let mut cluster = Cluster::new(3);
+    cluster.heard(ms(5000), &[1, 2, 3]);
+    assert_eq!(live(&cluster, 5800, 5800), Some(vec![1, 2, 3]));
+    assert_eq!(live(&cluster, 5800, 7000), Some(vec![1, 2, 3]), "the leader has waited for its majority");
+
+    cluster.heard(ms(6000), &[3]);
+    assert_eq!(live(&cluster, 6000, 6000), None);
+    cluster.heard(ms(6900), &[2]);
+    assert_eq!(live(&cluster, 6000, 7100), None);
+    assert_eq!(live(&cluster, 6000, 7101), Some(vec![2, 3]));
+}
+
+#[test]
+fn a_new_leader_reports_only_the_stores_that_it_has_heard() {
+    let mut cluster = Cluster::new(2);
+    cluster.heard(ms(9900), &[1, 2]);
+    cluster.leader.enter_term(2, ms(10_000), 0);
+    assert_eq!(expired(&mut cluster, ms(10_000)), []);
+    assert_eq!(live(&cluster, 9950, 10_100), None);
+    cluster.heard(ms(10_200), &[2]);
+    assert_eq!(live(&cluster, 9950, 12_100), None);
+    assert_eq!(live(&cluster, 9950, 12_101), Some(vec![2]));
+}
+
 #[test]
 fn a_late_heartbeat_of_an_earlier_lease_ends_no_later_one() {
     let mut cluster = Cluster::new(1);
