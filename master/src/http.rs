@@ -301,7 +301,7 @@ mod tests {
     fn an_empty_cluster_has_all_numbers() {
         let mut page = Page::default();
         let state = Metadata::new();
-        export_cluster(&mut page, &state, &BTreeSet::new(), 0);
+        export_cluster(&mut page, &state, 0);
         let text = page.text();
         assert!(text.contains("cairn_cluster_stores{state=\"up\"} 0\n"), "{text}");
         assert!(text.contains("cairn_cluster_usable_free_bytes 0\n"), "{text}");

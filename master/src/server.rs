@@ -163,16 +163,26 @@ impl Master {
     /// The state, and the stores that are live. If a store is silent, this waits until it sends a heartbeat, or its
     /// lease is over.
     pub async fn live_stores(&self) -> Result<(Metadata, BTreeSet<StoreId>), NotServing> {
-        let asked = self.leader.now();
+        let mut asked = self.leader.now();
+        let mut has_waited = false;
+        let mut is_repeated = false;
         loop {
             self.leader.ensure_linearizable().await?;
             let found = self.leader.decide(|leadership, state, now| {
                 leadership.leases.live_stores(now, state, asked).map(|live| (state.clone(), live))
             });
-            if let Some(found) = found {
-                return Ok(found);
+            match found {
+                Some(found) if !has_waited || is_repeated => return Ok(found),
+                // Another store may have failed during the wait.
+                Some(_) => {
+                    asked = self.leader.now();
+                    is_repeated = true;
+                }
+                None => {
+                    has_waited = true;
+                    tokio::time::sleep(SILENT_STORE_POLL).await;
+                }
             }
-            tokio::time::sleep(SILENT_STORE_POLL).await;
         }
     }
 

@@ -18,11 +18,12 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Timeout for the leader's reply. Covers an election and the stores' first heartbeats.
+/// Timeout for the leader's reply. Usually covers an election and the stores' first heartbeats.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Additional time if a majority of masters answers that there is no leader, since they will elect one.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Additional time if a majority of masters answers that there is no leader, since they will elect one. That
+/// one then waits for the leases of silent stores.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// A master in the status table.
 struct MasterRow<'a> {

@@ -24,8 +24,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// Time limit for the answers of the leading master.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for the answers of the leading master. Covers an election, and its wait for silent stores.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the main page's data is cached, so that open browsers share one fetch.
 const VIEW_TTL: Duration = Duration::from_secs(1);
 /// How long the sizes in the root directory are cached. The query scans all its entries.

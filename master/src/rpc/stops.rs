@@ -51,7 +51,8 @@ impl PlannedStops {
         involves_masters: bool,
         ask: impl FnOnce(&Outlook, &Members) -> Answer<T> + Send + 'static,
     ) -> RpcResult<T> {
-        self.leader.ensure_linearizable().await?;
+        // Wait for silent stores first, or a master could fail unseen during that wait.
+        self.master.live_stores().await?;
         let awaited = if involves_masters { self.group.awaited_masters() } else { vec![] };
         let have_answered =
             |now: &Members| awaited.iter().all(|id| now.get(*id).is_ok_and(Member::has_caught_up));

@@ -82,14 +82,18 @@ pub async fn print_join_hint(dir: &Path, client: &Client) {
 
 /// The state of the cluster in one line, if the leading master answers at once.
 pub async fn status_line(client: &Client) -> Option<String> {
-    // A newly elected leader replies to `health` only after the stores' first heartbeats.
-    let asked = async { anyhow::Ok((client.admin().status().await?, client.admin().health().await?)) };
-    let (s, health) = tokio::time::timeout(Duration::from_millis(500), asked).await.ok()?.ok()?;
-    let fewest = health.replicas.iter().find(|c| c.live < c.want);
-    let replicas = match (health.lacking(), fewest) {
-        (0, _) | (_, None) => "all replicas live".into(),
-        (lacking, Some(fewest)) => {
-            format!("{lacking} with too few live replicas, some with {}", fewest.live)
+    let limit = Duration::from_millis(500);
+    let s = tokio::time::timeout(limit, client.admin().status()).await.ok()?.ok()?;
+    let replicas = match tokio::time::timeout(limit, client.admin().health()).await {
+        Err(_) => "the leader waits for heartbeats".into(),
+        Ok(health) => {
+            let health = health.ok()?;
+            match (health.lacking(), health.replicas.iter().find(|c| c.live < c.want)) {
+                (0, _) | (_, None) => "all replicas live".into(),
+                (lacking, Some(fewest)) => {
+                    format!("{lacking} with too few live replicas, some with {}", fewest.live)
+                }
+            }
         }
     };
     let leader = s.leader.map_or("none".into(), |l| format!("m{l}"));

@@ -48,7 +48,7 @@ const BREAK: Duration = Duration::from_secs(5);
 /// The pause between the restores of one step.
 const HOME_INTERVAL: Duration = Duration::from_secs(2);
 /// A program is described in the logs when it has waited for this long since the last outage.
-const DESCRIBED_AFTER: Duration = Duration::from_secs(10);
+const DESCRIBED_AFTER: Duration = Duration::from_secs(4);
 const MOUNTED_WITHIN: Duration = Duration::from_secs(40);
 const GATEWAY_PORT: u16 = 9000;
 /// The load of the library is light, like that of `watch`.
