@@ -99,6 +99,15 @@ fn a_large_file_fits_where_small_ones_were_deleted() {
     c.cluster.kill("cs1").unwrap();
     c.cluster.start("cs1").unwrap();
     let large: Vec<u8> = content(FILES, deleted);
+    // The masters still have the figure from before the kill, with space that the lost round was about to free.
+    within(LIMIT, || {
+        let [capacity, used] =
+            ["capacity", "used"].map(|name| metric(&format!(r#"cairn_store_{name}_bytes{{store="s1"}}"#)));
+        let free = capacity.zip(used).map(|(capacity, used)| capacity.saturating_sub(used));
+        ensure(free >= Some(deleted), || {
+            format!("the store has {free:?} bytes free, and {deleted} were deleted")
+        })
+    });
     within(LIMIT, || {
         let space = c.runtime.block_on(c.client.admin().space(b"/")).map_err(|error| error.to_string())?;
         let free = space.map_or(0, |space| space.free);
