@@ -32,6 +32,7 @@ use callers_file::KnownCallers;
 use chunkserver_core::server::LogThrottle;
 use common::ClusterId;
 use common::Rules;
+use common::limits::HEARTBEAT_WAIT_MS;
 use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common_net::{Masters, Unanswered, Wait};
@@ -43,7 +44,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 
 /// A heartbeat without a response within this time is replaced by the next one.
-pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1000);
+pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(HEARTBEAT_WAIT_MS);
 /// Timeout of a store's request to the masters.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The remedy if the masters refuse the certificate of a chunkserver.

@@ -140,6 +140,8 @@ pub const DISK_RESERVE_BYTES: u64 = 256 * 1024 * 1024;
 
 /// Interval between the heartbeats of a chunkserver to the masters, in milliseconds.
 pub const HEARTBEAT_MS: u64 = 250;
+/// A store waits this long for the answer to a heartbeat, and sends no other one meanwhile.
+pub const HEARTBEAT_WAIT_MS: u64 = 1000;
 /// Heartbeat interval while chunks are being copied to the chunkserver, in milliseconds. Heartbeat replies
 /// assign the next copies, and a small chunk takes less than `HEARTBEAT_MS`.
 pub const HEARTBEAT_COPYING_MS: u64 = 40;

@@ -20,6 +20,7 @@ use batcher::Batcher;
 use cache_waits::{CacheMark, CacheWakers};
 use common::limits::ELECTION_MS_MAX;
 use common::metrics::SharedHistogram;
+use common::wire::chunk_master::StoreReply;
 use common::{ClientId, Code, Secret, SessionId, StoreId, Time};
 use futures::{FutureExt, StreamExt};
 use group_watch::GroupWatch;
@@ -551,12 +552,19 @@ impl Leader {
         Duration::from_nanos(leadership.leases.term_age(self.now()).0)
     }
 
-    /// Records when a store's heartbeat was received.
-    pub fn on_heartbeat(&self, store: StoreId, session: SessionId, received: Instant) {
-        let received = self.time_of(received);
-        self.decide(|leadership, state, _| {
-            leadership.leases.on_store_contact(state, store, session, received)
-        });
+    /// Computes an answer for which a store holds back its next heartbeat. The store is not silent meanwhile.
+    pub async fn while_store_waits(
+        &self,
+        store: StoreId,
+        session: SessionId,
+        received: Instant,
+        answer: impl Future<Output = StoreReply>,
+    ) -> StoreReply {
+        let asked = self.time_of(received);
+        self.decide(|leadership, state, _| leadership.leases.on_store_waiting(state, store, session, asked));
+        let answer = answer.await;
+        self.decide(|leadership, _, now| leadership.leases.on_store_answered(now, store, asked, &answer));
+        answer
     }
 
     /// Renews a store's lease, if it still has it. A majority must have confirmed this master after the
@@ -568,9 +576,11 @@ impl Leader {
 
     /// Starts the lease of a store that has registered.
     pub async fn on_registered(&self, store: StoreId, session: SessionId, received: Instant) {
-        self.on_heartbeat(store, session, received);
-        let is_suspected =
-            self.decide(|leadership, state, now| leadership.suspicions.on_registered(now, state, store));
+        let received = self.time_of(received);
+        let is_suspected = self.decide(|leadership, state, now| {
+            leadership.leases.on_store_contact(state, store, session, received);
+            leadership.suspicions.on_registered(now, state, store)
+        });
         if is_suspected {
             self.propose_suspected(store, true).await;
         }

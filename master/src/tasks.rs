@@ -18,10 +18,10 @@ pub(crate) mod watch;
 
 use crate::leader::Leader;
 use crate::server::{DiskUsage, Master, StoreSpace};
-use common::limits::{CHUNK_BYTES_MAX, CLIENT_ANSWERS_MS, ORPHAN_UNEXTENDED_FULL_MS, SESSION_MS, has_space};
+use common::limits::{CHUNK_BYTES_MAX, CLIENT_ANSWERS_MS, ORPHAN_UNEXTENDED_FULL_MS, has_space};
 use common::wire::health::events::{EventKind, EventNote};
-use common::{Principal, SessionId, Span, StoreId, Time};
-use master_core::leader::{Conversions, EvictionStep, Leadership, Repairs};
+use common::{Principal, SessionId, StoreId, Time};
+use master_core::leader::{Conversions, EvictionStep, Repairs};
 use master_core::{AccessCommand, Command, ExpiryCutoffs, Metadata, orphan_cutoff_ns, report_cutoff_ns};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -117,13 +117,7 @@ async fn end_expired_leases(
     heard_until: Time,
     logged: &mut BTreeSet<(StoreId, SessionId)>,
 ) {
-    let lapsed = leader.decide(|Leadership { leases, .. }, state, now| {
-        let mut lapsed = leases.expired(now, state);
-        lapsed.retain(|(store, session)| {
-            leases.silent_for(heard_until, *store, *session) > Span::from_ms(SESSION_MS)
-        });
-        lapsed
-    });
+    let lapsed = leader.decide(|leadership, state, _| leadership.leases.expired(heard_until, state));
     logged.retain(|session| lapsed.contains(session));
     for (store, session) in lapsed.iter().filter(|lease| logged.insert(**lease)) {
         tracing::warn!(%store, %session, "the lease of a store has expired");

@@ -43,7 +43,7 @@ pub use lock_queues::{LockQueues, RangeState, WantedRange};
 pub use outlook::{Majority, Outlook};
 pub use problem_watch::ProblemWatch;
 pub use recalls::{EvictionStep, Recalls};
-pub use renewals::{Heartbeat, RenewedLease};
+pub use renewals::{Heartbeat, RenewedLease, waiting_store};
 pub use repairs::{NextRepair, QueuedChunk, RepairTimes, Repairs};
 pub use reports::complaints::UnreachableStore;
 pub use reports::moves::{PrimaryFailure, PrimaryReport, Reporter};

@@ -6,6 +6,7 @@ use super::denied::{RpcResult, deny};
 use crate::leader::Leader;
 use crate::server::Master;
 use common::frozen_text::FrozenText::NeedsCredential;
+use common::wire::chunk_master::StoreRequest;
 use common::wire::client_master::{MasterRequest, Mutation};
 use common::{Code, PeerIdentity, Principal, PublicKey, Refusal, ServerId};
 use master_core::{ClientScope, Need, require};
@@ -17,6 +18,13 @@ pub(super) struct Authorizer {
     leader: Arc<Leader>,
     /// The ids under which clients change metadata.
     client_ids: ClientIds,
+}
+
+fn server_of(caller: &PeerIdentity) -> Option<ServerId> {
+    match caller {
+        PeerIdentity::Member { who: Principal::Server(server), .. } => Some(*server),
+        _ => None,
+    }
 }
 
 impl Authorizer {
@@ -60,10 +68,14 @@ impl Authorizer {
     /// The chunkserver that sends a request, if it may send it; `None` in an open cluster.
     pub(super) async fn authorize_server(&self, caller: &PeerIdentity) -> RpcResult<Option<ServerId>> {
         self.authorize(caller, Need::Server).await?;
-        Ok(match caller {
-            PeerIdentity::Member { who: Principal::Server(server), .. } => Some(*server),
-            _ => None,
-        })
+        Ok(server_of(caller))
+    }
+
+    /// Whether the caller owns the store for which it asks, by this master's state, which may be stale.
+    pub(super) fn seems_to_own(&self, caller: &PeerIdentity, request: &StoreRequest) -> bool {
+        let state = self.leader.state();
+        let owns = |server| state.storage().authorize_store_request(server, request).is_ok();
+        state.access().authorize(caller, Need::Server, 0).is_ok() && server_of(caller).is_none_or(owns)
     }
 
     async fn check_permission(&self, caller: &PeerIdentity, need: Need) -> RpcResult<Option<ClientScope>> {

@@ -23,6 +23,7 @@ use common::{
 };
 use master_core::leader::{
     AccessListVersion, CorruptionReport, Heartbeat, Judgement, Leadership, RenewedLease, ReplicaReport,
+    waiting_store,
 };
 use master_core::{Answer, Command, Decision, FailureKind, Metadata, Reply, require};
 use std::sync::Arc;
@@ -78,6 +79,21 @@ impl StoreRequests {
 
     /// Answers a request that was received at this time, if the caller may send it.
     pub(super) async fn on_store_request(
+        &self,
+        caller: PeerIdentity,
+        request: StoreRequest,
+        received: Instant,
+    ) -> StoreReply {
+        // The wait begins before the authorization, which itself may need the majority.
+        let waiting = waiting_store(&request).filter(|_| self.authorizer.seems_to_own(&caller, &request));
+        let answer = self.authorize_and_serve(caller, request, received);
+        match waiting {
+            Some((store, session)) => self.leader.while_store_waits(store, session, received, answer).await,
+            None => answer.await,
+        }
+    }
+
+    async fn authorize_and_serve(
         &self,
         caller: PeerIdentity,
         request: StoreRequest,
@@ -327,7 +343,7 @@ impl StoreRequests {
     /// Renews a lease. For that, a majority must confirm the leader after the heartbeat has arrived, and the
     /// state must then contain this lease.
     async fn heartbeat(&self, heartbeat: &Heartbeat, received: Instant) -> Result<RenewedLease, StoreReply> {
-        let StoreHeartbeat { store, session, capacity, used, .. } = heartbeat.beat;
+        let StoreHeartbeat { store, capacity, used, .. } = heartbeat.beat;
         heartbeat.check_build(&self.leader.state()).map_err(refused)?;
         if let Some(command) = heartbeat.removal_confirmation()
             && let StoreReply::Refused { refusal, leader } = self.propose(command, None).await
@@ -337,8 +353,6 @@ impl StoreRequests {
                 _ => StoreReply::Refused { refusal, leader },
             });
         }
-        // Record the heartbeat first, so that the lease does not expire during a slow quorum round.
-        self.leader.on_heartbeat(store, session, received);
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let renewed = self.leader.renew_lease(heartbeat, received).ok_or(StoreReply::Lapsed)?;
         self.master.usage.record(store, capacity, used);

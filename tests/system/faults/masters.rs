@@ -98,6 +98,24 @@ fn a_master_that_restarts_answers_no_vote_for_a_while() {
     assert!(first >= Duration::from_millis(common::limits::ELECTION_MS_MAX), "{first:?}");
 }
 
+#[test]
+fn a_leader_that_waits_for_its_majority_does_not_take_the_stores_for_dead() {
+    let c = TestCluster::start(3, 3);
+    repeat_after_stall(|_| {
+        let leader = format!("m{}", leader_of(&c.runtime, &c.client));
+        let expired = || c.log(&leader).matches("the lease of a store has expired").count();
+        let followers = ["m1", "m2", "m3"].into_iter().filter(|name| *name != leader);
+        let pids = Vec::from_iter(followers.map(|name| c.cluster.pid(name).unwrap()));
+        let before = expired();
+
+        pids.iter().for_each(|pid| ops::cluster::signal(*pid, "STOP").unwrap());
+        std::thread::sleep(Duration::from_millis(2 * common::limits::SESSION_MS));
+        let after = expired();
+        pids.iter().for_each(|pid| ops::cluster::signal(*pid, "CONT").unwrap());
+        ensure(after == before, || c.log(&leader))
+    });
+}
+
 /// Until all masters support a later state machine version, an older build can take over again.
 #[test]
 fn a_new_state_machine_version_is_used_when_all_masters_support_it() {

@@ -4,7 +4,8 @@
 use super::Heartbeat;
 use crate::{Answer, Metadata, StoreLiveness};
 use common::fence::{EnforcedFences, Fence, fence_covers};
-use common::limits::{SESSION_MS, WHOLE_TABLE_STORES_MAX};
+use common::limits::{HEARTBEAT_WAIT_MS, SESSION_MS, WHOLE_TABLE_STORES_MAX};
+use common::wire::chunk_master::StoreReply;
 use common::{ChunkHandle, Code, Refusal, SessionId, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +40,17 @@ struct ReportedState {
     needs_whole_table: bool,
 }
 
+/// A store's latest wait for an answer of this leader.
+#[derive(Clone, Copy, Debug)]
+struct StoreWait {
+    session: SessionId,
+    received: Time,
+    /// For how long the store had been silent before.
+    earlier_silence: Span,
+    /// From when its silence counts. That lies ahead while it waits.
+    silent_since: Time,
+}
+
 #[derive(Clone, Debug)]
 pub struct StoreLeases {
     /// When this master began to lead. All leases count as renewed then.
@@ -47,6 +59,9 @@ pub struct StoreLeases {
     has_checked_expiry: bool,
     /// The lease and the time of each store's last heartbeat.
     last_contact: BTreeMap<StoreId, (SessionId, Time)>,
+    waits: BTreeMap<StoreId, StoreWait>,
+    /// The leases that this leader has found expired, until the log has ended them.
+    ending: BTreeSet<(StoreId, SessionId)>,
     reported: BTreeMap<StoreId, ReportedState>,
 }
 
@@ -60,6 +75,8 @@ impl StoreLeases {
             term_start: began,
             has_checked_expiry: false,
             last_contact: BTreeMap::new(),
+            waits: BTreeMap::new(),
+            ending: BTreeSet::new(),
             reported: BTreeMap::new(),
         }
     }
@@ -93,6 +110,31 @@ impl StoreLeases {
         has_lease
     }
 
+    /// Records a request that holds up the store's next heartbeat until it is answered. A busy leader must not count
+    /// its own delay as the silence of a store.
+    pub fn on_store_waiting(&mut self, state: &Metadata, store: StoreId, session: SessionId, received: Time) {
+        let is_latest = self.waits.get(&store).is_none_or(|last| last.received <= received);
+        if is_latest && state.storage().stores().session_of(store) == Some(session) {
+            let earlier_silence = self.silent_for(received, store, session);
+            let silent_since = received + Span::from_ms(HEARTBEAT_WAIT_MS);
+            self.waits.insert(store, StoreWait { session, received, earlier_silence, silent_since });
+        }
+    }
+
+    /// Ends the wait that began at `received`, unless the store has given that request up, and sent another.
+    pub fn on_store_answered(&mut self, now: Time, store: StoreId, received: Time, reply: &StoreReply) {
+        use StoreReply::{Refused, Renewed, RenewedAccess, RenewedSince};
+        let Some(wait) = self.waits.get_mut(&store).filter(|wait| wait.received == received) else { return };
+        // Otherwise a store that only complains of its disk, or is always refused, would never lose its lease.
+        let ends_silence = match reply {
+            Renewed(_) | RenewedSince { .. } | RenewedAccess { .. } => true,
+            Refused { refusal, .. } => refusal.code == Code::Unavailable,
+            _ => false,
+        };
+        let kept = if ends_silence { Span(0) } else { wait.earlier_silence };
+        wait.silent_since = Time(now.min(wait.silent_since).0.saturating_sub(kept.0));
+    }
+
     /// Records the snapshot, access list, fences and capabilities that a heartbeat reports.
     pub(super) fn record_reported_state(&mut self, heartbeat: &Heartbeat) {
         let Heartbeat { beat, access, supports_strips: knows_strips, fences, .. } = heartbeat;
@@ -107,8 +149,15 @@ impl StoreLeases {
         self.reported.insert(beat.store, known);
     }
 
-    /// The time since a store's last heartbeat under this lease.
+    /// For how long a store could have sent a heartbeat under this lease, and has not.
     pub fn silent_for(&self, now: Time, store: StoreId, session: SessionId) -> Span {
+        let since_heartbeat = self.since_heartbeat(now, store, session);
+        let wait = self.waits.get(&store).filter(|wait| wait.session == session);
+        wait.map_or(since_heartbeat, |wait| now.since(wait.silent_since).min(since_heartbeat))
+    }
+
+    /// The time since the last heartbeat that may have renewed this lease.
+    fn since_heartbeat(&self, now: Time, store: StoreId, session: SessionId) -> Span {
         let last_contact = self.last_contact.get(&store).filter(|(of, _)| *of == session).map(|(_, at)| *at);
         now.since(last_contact.unwrap_or(self.term_start))
     }
@@ -139,7 +188,8 @@ impl StoreLeases {
         Some(live)
     }
 
-    /// The leases that have ended because their stores were silent for too long.
+    /// The leases that have ended because their stores were silent for too long. No later heartbeat saves them: once
+    /// their end is proposed, it can be applied at any time, and then nobody waits for these stores.
     pub fn expired(&mut self, now: Time, state: &Metadata) -> Vec<(StoreId, SessionId)> {
         // A lease that appears after the first check starts now: its store has just registered, and may not
         // have the reply yet.
@@ -150,18 +200,23 @@ impl StoreLeases {
             }
         }
         self.has_checked_expiry = true;
-        let is_over = |(store, session): &(StoreId, SessionId)| {
-            self.silent_for(now, *store, *session) > Span::from_ms(SESSION_MS)
+        let is_over = |&(store, session): &(StoreId, SessionId)| {
+            self.is_ending(store, session) || self.silent_for(now, store, session) > Span::from_ms(SESSION_MS)
         };
-        stores_with_lease(state).filter(is_over).collect()
+        self.ending = stores_with_lease(state).filter(is_over).collect();
+        self.ending.iter().copied().collect()
+    }
+
+    pub(super) fn is_ending(&self, store: StoreId, session: SessionId) -> bool {
+        self.ending.contains(&(store, session))
     }
 
     /// For how long stores that were removed from a chunk may still serve it, in milliseconds.
     pub fn removal_wait_ms(&self, now: Time, state: &Metadata, handle: ChunkHandle) -> u64 {
         let removed = state.storage().removals().unconfirmed_stores(handle).into_iter();
         let left = removed.map(|(store, session)| {
-            let silent = self.silent_for(now, store, session);
-            Span(Span::from_ms(SESSION_MS).0.saturating_sub(silent.0)).ms_up()
+            let passed = self.since_heartbeat(now, store, session);
+            Span(Span::from_ms(SESSION_MS).0.saturating_sub(passed.0)).ms_up()
         });
         left.max().unwrap_or(0)
     }

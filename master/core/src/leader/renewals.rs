@@ -3,11 +3,11 @@
 use super::{AccessListVersion, Leadership};
 use crate::{Answer, Command, Metadata, require};
 use common::fence::{EnforcedFences, Fence};
-use common::limits::{REMOVALS_MAX, SESSION_MS, WHOLE_TABLE_STORES_MAX};
+use common::limits::{DISK_HUNG_MS, REMOVALS_MAX, SESSION_MS, WHOLE_TABLE_STORES_MAX};
 use common::wire::chunk_master::store_table::{TableCursor, TableUpdate};
-use common::wire::chunk_master::{Renewal, StoreHeartbeat, TruncationCursor};
+use common::wire::chunk_master::{Renewal, StoreHeartbeat, StoreRequest, TruncationCursor};
 use common::wire::strips::JobPart;
-use common::{ChunkHandle, Code, Time};
+use common::{ChunkHandle, Code, SessionId, StoreId, Time};
 
 /// A store's heartbeat. Stores of earlier builds leave out what follows `beat`.
 #[derive(Clone, Debug)]
@@ -39,6 +39,18 @@ pub struct RenewedLease {
     pub fences: Vec<Fence>,
     /// What the store lacks of the store table, if it has sent a cursor.
     pub table: Option<TableUpdate>,
+}
+
+/// The store that sends its next heartbeat only after the answer to this request, and its lease.
+pub fn waiting_store(request: &StoreRequest) -> Option<(StoreId, SessionId)> {
+    match *request {
+        StoreRequest::Heartbeat(ref beat)
+        | StoreRequest::HeartbeatSince { ref beat, .. }
+        | StoreRequest::HeartbeatAccess { ref beat, .. } => Some((beat.store, beat.session)),
+        // A store whose disk hangs for longer lets its lease end.
+        StoreRequest::Late { store, session, ms } if ms <= DISK_HUNG_MS => Some((store, session)),
+        _ => None,
+    }
 }
 
 impl Heartbeat {
@@ -73,7 +85,9 @@ impl Leadership {
     ) -> Option<RenewedLease> {
         let storage = state.storage();
         let StoreHeartbeat { store, session, table, .. } = heartbeat.beat;
-        if !self.leases.on_store_contact(state, store, session, received) {
+        if self.leases.is_ending(store, session)
+            || !self.leases.on_store_contact(state, store, session, received)
+        {
             return None;
         }
         self.leases.record_reported_state(heartbeat);

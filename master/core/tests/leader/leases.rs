@@ -1,10 +1,12 @@
 //! Leases: when they end, and how long others have to wait for that.
 
 use crate::cluster::{Cluster, ms};
-use common::limits::{REMOVALS_MAX, SESSION_MS};
+use common::limits::{DISK_HUNG_MS, REMOVALS_MAX, SESSION_MS};
+use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, Mutation};
-use common::{Span, StoreId, Time};
+use common::{Code, SessionId, Span, StoreId, Time};
 use master_core::Command;
+use master_core::leader::{StoreLeases, waiting_store};
 
 const ONE: StoreId = StoreId(1);
 
@@ -25,6 +27,66 @@ fn a_lease_ends_2100_ms_after_the_last_heartbeat() {
     cluster.heard(ms(5900), &[2]);
     assert_eq!(expired(&mut cluster, ms(8100)), [1]);
     assert_eq!(expired(&mut cluster, ms(8101)), [1, 2, 3]);
+}
+
+#[test]
+fn a_store_is_not_silent_while_it_waits_for_the_leader() {
+    let mut cluster = Cluster::new(1);
+    let session = cluster.session(ONE);
+    let renewed = StoreReply::Renewed(cluster.renew(ms(5000), ONE, session, 0).unwrap().renewal);
+    let leases = &mut cluster.leader.leases;
+    let silent_ms = |leases: &StoreLeases, at| leases.silent_for(ms(at), ONE, session).ms_up();
+
+    leases.on_store_waiting(&cluster.state, ONE, session, ms(5250));
+    assert_eq!(silent_ms(leases, 6250), 0);
+    assert_eq!(silent_ms(leases, 6300), 50, "the store has given this heartbeat up");
+
+    leases.on_store_waiting(&cluster.state, ONE, session, ms(6300));
+    leases.on_store_answered(ms(6400), ONE, ms(5250), &renewed);
+    assert_eq!(silent_ms(leases, 7000), 0, "it waits for the later one");
+
+    leases.on_store_answered(ms(7000), ONE, ms(6300), &renewed);
+    assert_eq!(expired(&mut cluster, ms(9100)), []);
+    assert_eq!(expired(&mut cluster, ms(9101)), [1]);
+}
+
+#[test]
+fn a_store_that_is_always_refused_loses_its_lease_unless_the_majority_is_missing() {
+    for (code, ended) in [(Code::Busy, vec![1]), (Code::Unavailable, vec![])] {
+        let mut cluster = Cluster::new(1);
+        let session = cluster.session(ONE);
+        cluster.heard(ms(5000), &[1]);
+        let refused = StoreReply::Refused { refusal: code.into(), leader: None };
+        for at in (5250..7500).step_by(250) {
+            cluster.leader.leases.on_store_waiting(&cluster.state, ONE, session, ms(at));
+            cluster.leader.leases.on_store_answered(ms(at + 20), ONE, ms(at), &refused);
+        }
+        assert_eq!(expired(&mut cluster, ms(7280)), [], "nine waits of 20 ms do not count");
+        assert_eq!(expired(&mut cluster, ms(7281)), ended);
+    }
+}
+
+#[test]
+fn a_lease_is_not_renewed_while_its_end_is_being_committed() {
+    let mut cluster = Cluster::new(1);
+    let session = cluster.session(ONE);
+    cluster.heard(ms(5000), &[1]);
+    assert_eq!(expired(&mut cluster, ms(7101)), [1]);
+    cluster.leader.leases.on_store_waiting(&cluster.state, ONE, session, ms(7110));
+    assert_eq!(cluster.renew(ms(7110), ONE, session, 0), None);
+    assert_eq!(expired(&mut cluster, ms(7150)), [1]);
+
+    let later = cluster.register(ONE, 2);
+    assert!(cluster.renew(ms(7200), ONE, later, 0).is_some());
+    assert_eq!(expired(&mut cluster, ms(7250)), []);
+}
+
+#[test]
+fn only_the_reports_of_a_disk_that_does_not_hang_hold_up_heartbeats() {
+    let session = SessionId(1);
+    let waits = |ms| waiting_store(&StoreRequest::Late { store: ONE, session, ms });
+    assert_eq!(waits(DISK_HUNG_MS), Some((ONE, session)));
+    assert_eq!(waits(DISK_HUNG_MS + 1), None);
 }
 
 /// The stores that a report of the time `asked` counts as live, if it can be made at the time `now`.
