@@ -765,8 +765,13 @@ impl Filesystem for Dispatcher {
             return reply.error(e);
         }
         let range = offset_in..offset_in.saturating_add(len);
-        let copied =
-            self.mount.clone().copy_range(from, range, to, offset_out, call.range_change(keeps_set_ids(req)));
+        let copied = self.mount.clone().copy_range(
+            from,
+            range,
+            (to, fh_out),
+            offset_out,
+            call.range_change(keeps_set_ids(req)),
+        );
         let copied = call.synced_for_nfs(to, fh_out, copied);
         call.answer(reply, copied, |reply, _, len| reply.written(len as u32));
     }

@@ -147,6 +147,12 @@ impl CallingProcess {
         flags.await.ok().flatten().is_some_and(|flags| flags & RWF_NOAPPEND != 0)
     }
 
+    /// Whether a signal waits for the thread; `false` if that is unknown.
+    pub async fn has_pending_signal(self) -> bool {
+        let signals = client::task::spawn_blocking(move || self.signals()).await;
+        signals.ok().flatten().is_some_and(|signals| signals.pending != 0)
+    }
+
     /// Whether the thread is renaming a file; `None` if that is unknown.
     pub fn is_renaming(self) -> Option<bool> {
         let Some(call) = self.system_call() else {

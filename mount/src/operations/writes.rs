@@ -1,4 +1,4 @@
-//! Changes the data of open files: writes, copies by reference, and allocations.
+//! Changes the data of open files: writes and allocations.
 
 use crate::kernel::{CallingProcess, Errno, Outcome};
 use crate::operations::Mount;
@@ -13,11 +13,6 @@ use futures::future::FutureExt;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Maximum of bytes per `copy_file_range`. Programs call again for the rest, and can be interrupted in
-/// between.
-const CLONE_BYTES_MAX: u64 = 1 << 30;
-/// The largest pages that kernels use.
-const PAGE_BYTES_MAX: u64 = 64 << 10;
 /// The modes of fallocate(2) that replace data.
 pub const ZEROING_MODES: i32 = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
 
@@ -238,7 +233,7 @@ impl Mount {
 
     /// Performs a write that could not be buffered. Invalidates overlapping pages, so that their write-back
     /// cannot undo it.
-    async fn write_unbuffered(&self, mut request: WriteRequest, data: &Bytes) -> Outcome<usize> {
+    pub(super) async fn write_unbuffered(&self, mut request: WriteRequest, data: &Bytes) -> Outcome<usize> {
         let WriteRequest { id, offset, keeps_set_ids, caller, .. } = request;
         // FUSE passes the flags of the descriptor, and not those of the call. But an append comes with the end
         // of the file as its offset, so only other offsets need a look at the caller.
@@ -322,54 +317,6 @@ impl Mount {
             done += part.len();
         }
         Ok(done)
-    }
-
-    /// Copies a range between open files by reference, as far as possible. Returns the bytes copied.
-    pub async fn copy_range(
-        self: Arc<Self>,
-        from: FileId,
-        range: Range<u64>,
-        to: FileId,
-        at: u64,
-        change: RangeChange,
-    ) -> Outcome<u64> {
-        let RangeChange { call, keeps_set_ids, unsaved } = change;
-        let mount = self.clone();
-        let range = range.start..range.end.min(range.start.saturating_add(CLONE_BYTES_MAX));
-        let writing =
-            self.view.begin_write(to, at.saturating_add(range.end - range.start), WritePath::Direct);
-        let cloned = async move {
-            self.rights().clear_set_ids(to, keeps_set_ids).await?;
-            self.saver().with_dirty_mark(to, unsaved, self.clone_range(from, range, to, at)).await
-        };
-        // After `EOPNOTSUPP` the kernel copies the data itself, through its page cache.
-        let len = mount.calls().run(call, cloned, drop).await;
-        let len = len.and_then(|len| if len > 0 { Ok(len) } else { Err(Errno::EOPNOTSUPP) });
-        WriteGuard::finish(writing.map(|writing| writing.with_end(at + len.unwrap_or(0))), len).await
-    }
-
-    async fn clone_range(&self, from: FileId, range: Range<u64>, to: FileId, at: u64) -> Outcome<u64> {
-        if self.is_small_file(from) && self.is_small_and_unsent(to) {
-            // A copy by reference would have to wait until the masters know the new file, which takes longer.
-            return Ok(0);
-        }
-        if !at.is_multiple_of(PAGE_BYTES_MAX) && self.handles.can_be_mapped(to) {
-            // The kernel would discard the partly copied first page, including changes made through a
-            // mapping.
-            return Ok(0);
-        }
-
-        self.view.forget_contents(to);
-        self.pending.flush_inode(from).await?;
-        let _guard = self.pending.flush_for_change(&[], &[to]).await?;
-        let from = self.handles.open_file(from)?;
-        let to = self.handles.open_file(to)?;
-
-        if self.view.is_strict() {
-            from.revalidate(None).await;
-            to.revalidate(None).await;
-        }
-        to.clone_range(&from, range, at).await.map_err(Errno::from)
     }
 
     pub async fn allocate(

@@ -7,6 +7,7 @@ use common::wire::client_master::Policy;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::fs::{self, File, OpenOptions};
+use std::process::Command;
 
 const MIB: usize = 1 << 20;
 
@@ -64,4 +65,48 @@ fn copies_at_any_offset_have_the_right_data() {
         }
     }
     m.end();
+}
+
+/// Copies a file to an offset in another one, while a signal comes five times in each millisecond.
+const COPY_WITH_TIMER: &str = "
+import os, signal, sys
+source, target = os.open(sys.argv[1], os.O_RDONLY), os.open(sys.argv[2], os.O_WRONLY)
+os.lseek(target, int(sys.argv[3]), os.SEEK_SET)
+signal.signal(signal.SIGALRM, lambda *_: None)
+signal.siginterrupt(signal.SIGALRM, False)
+signal.setitimer(signal.ITIMER_REAL, 0.0002, 0.0002)
+while os.copy_file_range(source, target, 1 << 30):
+    pass
+signal.setitimer(signal.ITIMER_REAL, 0)
+os.close(target)
+";
+
+#[test]
+fn a_program_with_a_fast_timer_copies_data_that_cannot_be_cloned() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    for args in [&[][..], &["--strict"]] {
+        let mut m = MountedDirectory::new(args);
+        let mut rng = StdRng::seed_from_u64(1);
+        let data = random(2 * MIB + 5, &mut rng);
+        fs::write(m.at("source"), &data).unwrap();
+        // A file with fewer replicas cannot share the chunks, which only the masters find out.
+        let policy = Policy { replication: Some(2), ..Default::default() };
+        m.runtime.block_on(m.client.admin().set_policy(&m.path(""), policy)).unwrap();
+
+        for (name, at, len) in [("behind", 1000, 1000), ("within", 1000, 3 * MIB)] {
+            let mut expected = random(len, &mut rng);
+            fs::write(m.at(name), &expected).unwrap();
+            assert!(fs::read(m.at(name)).unwrap() == expected, "the page cache has the old data");
+
+            let mut copy = Command::new("timeout");
+            copy.args(["60", "python3", "-c", COPY_WITH_TIMER]).arg(m.at("source")).arg(m.at(name));
+            assert!(copy.arg(at.to_string()).status().unwrap().success(), "{args:?}: {name}");
+            expected.resize(len.max(at + data.len()), 0);
+            expected[at..at + data.len()].copy_from_slice(&data);
+            assert!(fs::read(m.at(name)).unwrap() == expected, "{args:?}: {name}");
+        }
+        m.end();
+    }
 }
