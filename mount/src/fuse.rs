@@ -23,6 +23,7 @@ use crate::kernel::identity::MountIdentity;
 use crate::kernel::{CallingProcess, Capability, EntryName, Errno, Interrupts};
 use crate::locks::table::LockRequest;
 use crate::operations::Mount;
+use crate::operations::copies::RangeCopy;
 use crate::operations::names::NewInode;
 use crate::operations::writes::{WriteRequest, WriteStart, ZEROING_MODES};
 use crate::operations::xattrs::XattrCaller;
@@ -765,13 +766,8 @@ impl Filesystem for Dispatcher {
             return reply.error(e);
         }
         let range = offset_in..offset_in.saturating_add(len);
-        let copied = self.mount.clone().copy_range(
-            from,
-            range,
-            (to, fh_out),
-            offset_out,
-            call.range_change(keeps_set_ids(req)),
-        );
+        let copy = RangeCopy { from, range, to, handle: fh_out, at: offset_out };
+        let copied = copy.run(self.mount.clone(), call.range_change(keeps_set_ids(req)));
         let copied = call.synced_for_nfs(to, fh_out, copied);
         call.answer(reply, copied, |reply, _, len| reply.written(len as u32));
     }

@@ -23,7 +23,7 @@
 mod attributes;
 pub(crate) mod calls;
 mod close;
-mod copies;
+pub(crate) mod copies;
 mod create;
 mod deleted_snapshots;
 pub(crate) mod export;

@@ -189,7 +189,7 @@ impl StoreLeases {
     }
 
     /// The leases that have ended because their stores were silent for too long. No later heartbeat saves them: once
-    /// their end is proposed, it can be applied at any time, and then nobody waits for these stores.
+    /// their end is proposed, it can be applied at any time, and then the masters no longer wait for these stores.
     pub fn expired(&mut self, now: Time, state: &Metadata) -> Vec<(StoreId, SessionId)> {
         // A lease that appears after the first check starts now: its store has just registered, and may not
         // have the reply yet.
