@@ -35,7 +35,9 @@ for ((n = 1; n <= count; n++)); do
         2) what=chunkserver
            check=(--kill "$(server chunkserver "cs$((n / 4 % 3 + 1))")") ;;
         3) what=everything
-           check=(--kill "kill -9 $(of "$dir/")" --remount "umount -l '$dir/mnt'; $up && $mount") ;;
+           # A killed process keeps its lock until it has ended, which can take a while on a busy machine.
+           ended="flock --timeout 60 '$dir/c/up.lock' true"
+           check=(--kill "kill -9 $(of "$dir/")" --remount "umount -l '$dir/mnt'; $ended && $up && $mount") ;;
     esac
     printf '%d %s: ' "$n" "$what"
     # The last number is larger than the second that the manual promises, since a loaded machine can stall for longer.
