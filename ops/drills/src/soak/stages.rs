@@ -8,7 +8,8 @@ use super::users::archive::{self, Archive};
 use super::users::{Users, remove_tree};
 use super::{locked, site};
 use crate::health::Health;
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
+use common::limits::ORPHAN_MS;
 use common::units::format_bytes;
 use std::time::Duration;
 
@@ -20,8 +21,11 @@ const RESERVE_BYTES: u64 = 128 << 20;
 const CONTENT_WITHIN: Duration = Duration::from_secs(120);
 /// Deleted data stays for a minute, and a store returns memory within about as long.
 const RETURN_WITHIN: Duration = Duration::from_secs(180);
-/// What killed programs have left stays for ten minutes, so a run does not wait for this much.
+/// A file that was open when it was deleted stays for longer.
+const ORPHANS_RETURN_WITHIN: Duration = Duration::from_millis(ORPHAN_MS).saturating_add(RETURN_WITHIN);
+/// A run that is shorter than `LONG_RUN` does not wait for such files if the stores use no more than this.
 const LEFT_BYTES_MAX: u64 = 128 << 20;
+const LONG_RUN: Duration = Duration::from_secs(3600);
 
 /// Makes the cluster as `docs/deploy.md` says.
 pub(super) fn deploy(run: &Run<'_>) -> anyhow::Result<()> {
@@ -99,10 +103,23 @@ pub(super) fn check_at_the_end(run: &Run<'_>, archive: &Archive, users: &Users) 
         remove_tree(run, &format!("/{}", String::from_utf8_lossy(&entry.name)))?;
     }
     run.insist("admin empty-trash")?;
-    run.retry_for(RETURN_WITHIN, || {
+    let check_space = |left_max: u64| {
         monitor::measure(run, users)?;
         let used: u64 = run.stores()?.iter().map(|info| info.used).sum();
-        ensure!(used <= LEFT_BYTES_MAX, "all files are deleted, but the stores use {}", format_bytes(used));
-        locked(&run.summary).excess().map_or(Ok(()), |excess| Err(anyhow::anyhow!(excess)))
-    })
+        ensure!(used <= left_max, "all files are deleted, but the stores use {}", format_bytes(used));
+        Ok(())
+    };
+    let check_processes = || locked(&run.summary).excess().map_or(Ok(()), |excess| Err(anyhow!(excess)));
+
+    let returned =
+        run.retry_for(RETURN_WITHIN, || check_space(LEFT_BYTES_MAX).and_then(|()| check_processes()));
+    check_processes()?;
+    if returned.is_ok() && run.now() < LONG_RUN {
+        return Ok(());
+    }
+    run.tell(
+        "checks",
+        "waiting about ten minutes for the space of files that were deleted while they were open",
+    );
+    run.retry_for(ORPHANS_RETURN_WITHIN, || check_space(0))
 }
