@@ -21,9 +21,11 @@ const RESERVE_BYTES: u64 = 128 << 20;
 const CONTENT_WITHIN: Duration = Duration::from_secs(120);
 /// Deleted data stays for a minute, and a store returns memory within about as long.
 const RETURN_WITHIN: Duration = Duration::from_secs(180);
-/// A file that was open when it was deleted stays for longer.
-const ORPHANS_RETURN_WITHIN: Duration = Duration::from_millis(ORPHAN_MS).saturating_add(RETURN_WITHIN);
-/// A run that is shorter than `LONG_RUN` does not wait for such files if the stores use no more than this.
+/// A file that was open when it was deleted stays for ten minutes.
+const ORPHANS_RETURN_WITHIN: Duration = Duration::from_millis(ORPHAN_MS);
+/// The data of a small put that has given up stays for an hour.
+const PUTS_RETURN_WITHIN: Duration = Duration::from_secs(3600);
+/// A run that is shorter than `LONG_RUN` does not wait for either if the stores soon use no more than this.
 const LEFT_BYTES_MAX: u64 = 128 << 20;
 const LONG_RUN: Duration = Duration::from_secs(3600);
 
@@ -103,23 +105,29 @@ pub(super) fn check_at_the_end(run: &Run<'_>, archive: &Archive, users: &Users) 
         remove_tree(run, &format!("/{}", String::from_utf8_lossy(&entry.name)))?;
     }
     run.insist("admin empty-trash")?;
+    wait_for_return(run, users)
+}
+
+/// Waits until the space of the deleted files, and the memory and descriptors of all processes, have returned.
+fn wait_for_return(run: &Run<'_>, users: &Users) -> anyhow::Result<()> {
     let check_space = |left_max: u64| {
-        monitor::measure(run, users)?;
+        run.attempt("measure", || monitor::measure(run, users));
         let used: u64 = run.stores()?.iter().map(|info| info.used).sum();
         ensure!(used <= left_max, "all files are deleted, but the stores use {}", format_bytes(used));
         Ok(())
     };
     let check_processes = || locked(&run.summary).excess().map_or(Ok(()), |excess| Err(anyhow!(excess)));
 
-    let returned =
-        run.retry_for(RETURN_WITHIN, || check_space(LEFT_BYTES_MAX).and_then(|()| check_processes()));
-    check_processes()?;
-    if returned.is_ok() && run.now() < LONG_RUN {
-        return Ok(());
+    let soon = run.retry_for(RETURN_WITHIN, || check_space(LEFT_BYTES_MAX).and_then(|()| check_processes()));
+    if run.has_reached(Phase::Over) || soon.is_ok() && run.now() < LONG_RUN {
+        return soon;
     }
+    check_processes()?;
+
     run.tell(
         "checks",
-        "waiting about ten minutes for the space of files that were deleted while they were open",
+        "waiting for the last of the space, which takes about ten minutes, and rarely an hour",
     );
-    run.retry_for(ORPHANS_RETURN_WITHIN, || check_space(0))
+    run.retry_for(ORPHANS_RETURN_WITHIN, || check_space(LEFT_BYTES_MAX))?;
+    run.retry_for(PUTS_RETURN_WITHIN + RETURN_WITHIN, || check_space(0))
 }
