@@ -39,9 +39,8 @@ impl FileSystem {
         }
     }
 
-    fn mount_options(self, backing: &Backing) -> &'static str {
+    fn mount_options(self) -> &'static str {
         match self {
-            FileSystem::Ext4 if matches!(backing, Backing::PageCache) => "loop,barrier=0",
             FileSystem::Ext4 | FileSystem::Xfs => "loop",
             // Without `ssd`, btrfs delays each sync by 4 ms to batch it with other syncs.
             FileSystem::Btrfs => "loop,ssd",
@@ -62,22 +61,13 @@ impl FromStr for FileSystem {
     }
 }
 
-/// What a flush of a loop device waits for.
-enum Backing {
-    /// The disk that has the image.
-    Image,
-    /// Nothing, if the file system can do without flushes.
-    PageCache,
-    /// A model between the loop device and the image.
-    HardDisk(HardDisk),
-}
-
 /// A mounted disk. It is unmounted when it is dropped.
 pub struct LoopDisk {
     image: PathBuf,
     mount: PathBuf,
     file_system: FileSystem,
-    backing: Backing,
+    /// The model between the loop device and the image, if any.
+    hard_disk: Option<HardDisk>,
 }
 
 /// Thaws the disk when dropped, so that an interrupted drill leaves no unkillable processes.
@@ -134,14 +124,7 @@ impl Drop for ThrottleGuard {
 impl LoopDisk {
     /// Creates a disk of this size in the new directory `home`. Its file is sparse.
     pub fn new(home: &Path, bytes: u64, file_system: FileSystem) -> anyhow::Result<LoopDisk> {
-        LoopDisk::create(home, bytes, file_system, |_| Ok(Backing::Image))
-    }
-
-    /// Like `new`, for one of many disks whose images share a real one. A flush of an image waits there behind
-    /// the data of all others, so ext4 gets mounted without flushes, as on a disk whose cache has a battery.
-    /// `unplug` loses as much as it does with them: all that has not reached the loop device.
-    pub fn new_cached(home: &Path, bytes: u64, file_system: FileSystem) -> anyhow::Result<LoopDisk> {
-        LoopDisk::create(home, bytes, file_system, |_| Ok(Backing::PageCache))
+        LoopDisk::create(home, bytes, file_system, None)
     }
 
     /// Like `new`, with the speed of a hard disk. `binary` is the program `cairn`.
@@ -151,16 +134,14 @@ impl LoopDisk {
         file_system: FileSystem,
         binary: &Path,
     ) -> anyhow::Result<LoopDisk> {
-        LoopDisk::create(home, bytes, file_system, |image| {
-            HardDisk::start(image, binary).map(Backing::HardDisk)
-        })
+        LoopDisk::create(home, bytes, file_system, Some(binary))
     }
 
     fn create(
         home: &Path,
         bytes: u64,
         file_system: FileSystem,
-        back: impl FnOnce(&Path) -> anyhow::Result<Backing>,
+        hard_disk_binary: Option<&Path>,
     ) -> anyhow::Result<LoopDisk> {
         let image = home.join("disk.img");
         let mount = home.join("disk");
@@ -168,16 +149,14 @@ impl LoopDisk {
         std::fs::File::create(&image)?.set_len(bytes)?;
         file_system.make(&image.to_string_lossy())?;
 
-        let disk = LoopDisk { backing: back(&image)?, image, mount, file_system };
+        let hard_disk = hard_disk_binary.map(|binary| HardDisk::start(&image, binary)).transpose()?;
+        let disk = LoopDisk { image, mount, file_system, hard_disk };
         disk.mount()?;
         Ok(disk)
     }
 
     pub fn hard_disk(&self) -> Option<&HardDisk> {
-        match &self.backing {
-            Backing::HardDisk(hard_disk) => Some(hard_disk),
-            Backing::Image | Backing::PageCache => None,
-        }
+        self.hard_disk.as_ref()
     }
 
     /// The mount point.
@@ -227,7 +206,7 @@ impl LoopDisk {
     }
 
     fn set_frozen(&self, is_frozen: bool) -> anyhow::Result<()> {
-        if let Some(hard_disk) = self.hard_disk() {
+        if let Some(hard_disk) = &self.hard_disk {
             return hard_disk.set_hung(is_frozen);
         }
         let command = if is_frozen { "freeze" } else { "thaw" };
@@ -292,14 +271,14 @@ impl LoopDisk {
     }
 
     fn mount(&self) -> anyhow::Result<()> {
-        if let Some(hard_disk) = self.hard_disk() {
+        if let Some(hard_disk) = &self.hard_disk {
             // Without direct I/O, the page cache of the file would hide its times.
             let device = losetup(&["--find", "--show", "--direct-io=on"], hard_disk.file())?;
             let mounted = run_tool("mount", &[device.trim(), &self.mount.to_string_lossy()]);
             // The kernel puts this off until the device is unmounted.
             return mounted.and(run_tool("losetup", &["--detach", device.trim()]));
         }
-        let options = self.file_system.mount_options(&self.backing);
+        let options = self.file_system.mount_options();
         run_tool("mount", &["-o", options, &self.image.to_string_lossy(), &self.mount.to_string_lossy()])
     }
 

@@ -16,8 +16,7 @@ pub(in crate::soak) struct Disk {
 impl Disk {
     /// Puts an empty disk into a slot, with a directory for a server.
     pub fn new(slot: &Path, bytes: u64, file_system: Option<FileSystem>) -> anyhow::Result<Disk> {
-        let device =
-            file_system.map(|file_system| LoopDisk::new_cached(slot, bytes, file_system)).transpose()?;
+        let device = file_system.map(|file_system| LoopDisk::new(slot, bytes, file_system)).transpose()?;
         let disk = Disk { slot: slot.into(), device, is_dead: false };
         std::fs::create_dir_all(disk.data()).with_context(|| format!("make {}", disk.data().display()))?;
         disk.sync()?;
