@@ -333,15 +333,15 @@ impl Masters {
         self.leader.send_replace(None);
     }
 
-    /// Forgets `conn` as the connection to the leader.
-    fn forget_leader(&self, conn: &Conn) {
+    /// Forgets `conn` as the connection to the leader. Returns whether it was that.
+    fn forget_leader(&self, conn: &Conn) -> bool {
         self.leader.send_if_modified(|leader| {
             let is_lost = leader.as_ref().is_some_and(|now| now.is(conn));
             if is_lost {
                 *leader = None;
             }
             is_lost
-        });
+        })
     }
 
     /// Fetches the masters' addresses from the leader, if the refresh interval has passed or the leader
@@ -413,7 +413,7 @@ impl Masters {
                     Attempt::Answered(answer)
                 }
                 Some((refusal, hint)) => {
-                    self.forget_leader(leader);
+                    let was_leader = self.forget_leader(leader);
                     match hint.filter(|hint| *hint != leader.addr()) {
                         Some(hint) => {
                             // The named master may have a queue, too.
@@ -426,7 +426,13 @@ impl Masters {
                             };
                             Box::pin(self.search(None, Some(hint), request, patience, &limit)).await
                         }
-                        None => Attempt::Retry(format!("{}: {refusal}", leader.addr())),
+                        None => {
+                            // It may lack its majority only for a moment, and all callers would then connect at once.
+                            if was_leader {
+                                self.spares.put_back(leader.clone());
+                            }
+                            Attempt::Retry(format!("{}: {refusal}", leader.addr()))
+                        }
                     }
                 }
             },

@@ -297,7 +297,7 @@ impl Masters {
                 loop {
                     tokio::select! {
                         biased;
-                        answer = &mut call => break answer.inspect_err(|_| self.forget_leader(&conn)),
+                        answer = &mut call => break answer.inspect_err(|_| _ = self.forget_leader(&conn)),
                         _ = is_queued() => {}
                     }
                 }

@@ -48,7 +48,7 @@ impl Spares {
         outcome.unwrap_or_else(|| Err(NetError::Closed { addr: addr.into() }))
     }
 
-    /// Keeps the connection to a master that has refused a request because it does not lead.
+    /// Keeps the connection to a master that has refused a request because it does not lead, or has no majority.
     pub fn put_back(&self, conn: Conn) {
         let addr = conn.addr().to_owned();
         self.fill(&addr, Box::pin(async { Ok(conn) }));

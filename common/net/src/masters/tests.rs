@@ -10,7 +10,7 @@ use common::PeerIdentity;
 use common::limits::RECOVERY_TERMS;
 use common::wire::client_master::{MasterReply, MasterRequest, Status};
 use futures::stream::{FuturesUnordered, StreamExt};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 const CLUSTER: ClusterId = ClusterId(7);
 /// Longer than any of these tests takes.
@@ -26,6 +26,8 @@ struct MasterGroup {
     leader: AtomicUsize,
     /// A master that answers nothing. At first there is none.
     silent: AtomicUsize,
+    /// Whether the leader refuses its next request, for lack of a majority.
+    lacks_majority: AtomicBool,
     asked: [AtomicUsize; 3],
     connections: [AtomicUsize; 3],
     /// Number of refusals after which `next` leads.
@@ -65,6 +67,11 @@ impl Handler for Master {
         if leader == *me && matches!(common::wire::decode(&frame.body), Ok(MasterRequest::Stops)) {
             return Box::pin(async { Reply::from(Code::BadBody) });
         }
+        if leader == *me && group.lacks_majority.swap(false, Ordering::SeqCst) {
+            let refusal =
+                MasterReply::Refused { code: Code::Unavailable, about: String::new(), leader: None };
+            return Box::pin(async { Reply::new(refusal, vec![]) });
+        }
         if leader == *me {
             return Box::pin(async { Reply::new(MasterReply::Done, vec![]) });
         }
@@ -101,6 +108,7 @@ async fn listen(next: usize, refusals: usize) -> (Vec<tokio::net::TcpListener>, 
         addrs: listeners.iter().map(addr).collect(),
         leader: AtomicUsize::new(0),
         silent: AtomicUsize::new(usize::MAX),
+        lacks_majority: AtomicBool::new(false),
         asked: Default::default(),
         connections: Default::default(),
         refusals: AtomicUsize::new(refusals),
@@ -369,6 +377,19 @@ async fn searches_share_their_connection_to_a_follower() {
     }
     let connections = group.connections[1].load(Ordering::SeqCst);
     assert!(asked(&group)[1] >= 10 && connections <= connections_max(began), "{connections} connections");
+}
+
+#[tokio::test]
+async fn a_leader_that_lacks_its_majority_for_a_moment_keeps_its_connections() {
+    let group = group(0, usize::MAX).await;
+    let began = Instant::now();
+    let masters = Masters::new(Caller::Client, group.addrs.clone(), CLUSTER);
+    for _ in 0..10 {
+        group.lacks_majority.store(true, Ordering::SeqCst);
+        ask(&masters).await.expect("the majority is back");
+    }
+    let connections = group.connections[0].load(Ordering::SeqCst);
+    assert!(asked(&group)[0] >= 20 && connections <= connections_max(began), "{connections} connections");
 }
 
 #[tokio::test]
