@@ -7,7 +7,7 @@ use common::limits::{SESSION_MS, SUSPECTED_MS};
 use common::wire::ChunkConfig;
 use common::{Epoch, Span, StoreId, Time};
 
-/// The primary is probed if a request fails after this time. The masters replace a dead one sooner.
+/// The primary is probed if a request fails after this time. The masters replace one whose process has ended sooner.
 const PROBE_AFTER: Span = Span::from_ms(1000);
 /// A store is marked as unreachable when its probes have failed for this time, in which a dead one would have
 /// lost its lease.

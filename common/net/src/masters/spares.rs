@@ -19,7 +19,7 @@ pub(super) type Dial = BoxFuture<'static, Result<Conn, NetError>>;
 /// The outcome of a `Dial`, until somebody takes it. It is locked while the dial is in progress.
 type Slot = tokio::sync::Mutex<Option<Result<Conn, NetError>>>;
 
-/// At most one connection for each address, which is new or has just answered. One that has left a request
+/// At most one connection for each address, which is new or has just answered. One that has only left requests
 /// unanswered is closed instead, so that the kernel does not deliver that request much later.
 #[derive(Default)]
 pub(super) struct Spares {

@@ -36,7 +36,9 @@ const SUSPICION_DOUBLINGS_MAX: u32 = 6;
 pub enum StoreLiveness {
     /// The store has a lease and a recent heartbeat.
     Live,
-    /// The store has no lease, or no recent heartbeat.
+    /// The store has a lease, and its heartbeat is late. It may be busy, or dead.
+    Late,
+    /// The store has no lease, or has been late for too long.
     Unreachable,
     /// The store has no lease, but will probably get one soon.
     AwaitingLease,
@@ -183,7 +185,7 @@ impl FailureDetector {
             let soon = what == FailureKind::Slow || self.is_suspected(now, member);
             let believed = if soon { CONFIRMED_EARLY_AFTER } else { FAILURE_CONFIRMED_AFTER };
             let gone = match liveness(member) {
-                StoreLiveness::Live => reported_for > believed,
+                StoreLiveness::Live | StoreLiveness::Late => reported_for > believed,
                 StoreLiveness::Unreachable => true,
                 StoreLiveness::AwaitingLease => false,
             };

@@ -11,6 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A store with a heartbeat within this time counts as live.
 const HEARTBEAT_TIMEOUT: Span = Span::from_ms(600);
+/// A store may be late by this much more before a failure report removes its replica. That hardly delays writes, which
+/// wait for the end of its lease anyway. The rest of the lease is for the next report and the takeover.
+const LATENESS_MAX: Span = Span::from_ms(900);
+/// Lateness adds up, or a store could stall writes again and again. It is forgiven at 1/n of the time that passes.
+const FORGIVENESS_DIVISOR: u64 = 10;
 /// Reports count a store as up without waiting for it if it has missed three heartbeats at most.
 const STORE_LIVE_WITHIN: Span = Span::from_ms(900);
 /// For this time after a change of leader, or a start of the whole cluster, replicas on stores without a
@@ -51,6 +56,24 @@ struct StoreWait {
     silent_since: Time,
 }
 
+/// By how much the past silences of a store have exceeded `HEARTBEAT_TIMEOUT`.
+#[derive(Clone, Copy, Debug, Default)]
+struct Lateness {
+    forgiven_at: Time,
+}
+
+impl Lateness {
+    /// The lateness that is not forgiven yet, with that of one more silence.
+    fn with(self, now: Time, silence: Span) -> Span {
+        let past = self.forgiven_at.since(now).0 / FORGIVENESS_DIVISOR;
+        Span(past + silence.0.saturating_sub(HEARTBEAT_TIMEOUT.0)).min(LATENESS_MAX)
+    }
+
+    fn add(&mut self, now: Time, silence: Span) {
+        self.forgiven_at = now + Span(self.with(now, silence).0 * FORGIVENESS_DIVISOR);
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct StoreLeases {
     /// When this master began to lead. All leases count as renewed then.
@@ -60,6 +83,7 @@ pub struct StoreLeases {
     /// The lease and the time of each store's last heartbeat.
     last_contact: BTreeMap<StoreId, (SessionId, Time)>,
     waits: BTreeMap<StoreId, StoreWait>,
+    lateness: BTreeMap<StoreId, Lateness>,
     /// The leases that this leader has found expired, until the log has ended them.
     ending: BTreeSet<(StoreId, SessionId)>,
     reported: BTreeMap<StoreId, ReportedState>,
@@ -76,6 +100,7 @@ impl StoreLeases {
             has_checked_expiry: false,
             last_contact: BTreeMap::new(),
             waits: BTreeMap::new(),
+            lateness: BTreeMap::new(),
             ending: BTreeSet::new(),
             reported: BTreeMap::new(),
         }
@@ -128,9 +153,12 @@ impl StoreLeases {
         // Otherwise a store that only complains of its disk, or is always refused, would never lose its lease.
         let ends_silence = match reply {
             Renewed(_) | RenewedSince { .. } | RenewedAccess { .. } => true,
-            Refused { refusal, .. } => refusal.code == Code::Unavailable,
+            Refused { refusal, .. } => refusal.code.is_of_no_leader(),
             _ => false,
         };
+        if ends_silence && wait.earlier_silence > HEARTBEAT_TIMEOUT {
+            self.lateness.entry(store).or_default().add(now, wait.earlier_silence);
+        }
         let kept = if ends_silence { Span(0) } else { wait.earlier_silence };
         wait.silent_since = Time(now.min(wait.silent_since).0.saturating_sub(kept.0));
     }
@@ -164,8 +192,11 @@ impl StoreLeases {
 
     /// Whether a store can be expected to answer.
     pub fn liveness(&self, now: Time, state: &Metadata, store: StoreId) -> StoreLiveness {
-        match state.storage().store(store).and_then(|s| s.session()) {
-            Some(session) if self.silent_for(now, store, session) < HEARTBEAT_TIMEOUT => StoreLiveness::Live,
+        let session = state.storage().store(store).and_then(|s| s.session());
+        let lateness = self.lateness.get(&store).copied().unwrap_or_default();
+        match session.map(|session| self.silent_for(now, store, session)) {
+            Some(silent) if silent < HEARTBEAT_TIMEOUT => StoreLiveness::Live,
+            Some(silent) if lateness.with(now, silent) < LATENESS_MAX => StoreLiveness::Late,
             None if self.term_age(now) <= REGISTRATION_GRACE => StoreLiveness::AwaitingLease,
             _ => StoreLiveness::Unreachable,
         }

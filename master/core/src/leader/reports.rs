@@ -87,7 +87,9 @@ impl Leadership {
         let leases = &self.leases;
         let confirmed = self.confirmed_silence(now, state, report, &config.members);
         let liveness = |store| match leases.liveness(now, state, store) {
-            StoreLiveness::Live if confirmed == Some(store) => StoreLiveness::Unreachable,
+            StoreLiveness::Live | StoreLiveness::Late if confirmed == Some(store) => {
+                StoreLiveness::Unreachable
+            }
             liveness => liveness,
         };
         let verdict = self.suspicions.judge(now, state, report, &config.members, liveness);

@@ -5,8 +5,8 @@ use common::limits::{DISK_HUNG_MS, REMOVALS_MAX, SESSION_MS};
 use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, Mutation};
 use common::{Code, SessionId, Span, StoreId, Time};
-use master_core::Command;
 use master_core::leader::{StoreLeases, waiting_store};
+use master_core::{Command, StoreLiveness};
 
 const ONE: StoreId = StoreId(1);
 
@@ -52,7 +52,7 @@ fn a_store_is_not_silent_while_it_waits_for_the_leader() {
 
 #[test]
 fn a_store_that_is_always_refused_loses_its_lease_unless_the_majority_is_missing() {
-    for (code, ended) in [(Code::Busy, vec![1]), (Code::Unavailable, vec![])] {
+    for (code, ended) in [(Code::Busy, vec![1]), (Code::Unavailable, vec![]), (Code::NotLeader, vec![])] {
         let mut cluster = Cluster::new(1);
         let session = cluster.session(ONE);
         cluster.heard(ms(5000), &[1]);
@@ -64,6 +64,25 @@ fn a_store_that_is_always_refused_loses_its_lease_unless_the_majority_is_missing
         assert_eq!(expired(&mut cluster, ms(7280)), [], "nine waits of 20 ms do not count");
         assert_eq!(expired(&mut cluster, ms(7281)), ended);
     }
+}
+
+#[test]
+fn a_store_that_stalls_again_and_again_gets_less_patience_until_it_has_been_punctual() {
+    use StoreLiveness::{Late, Live, Unreachable};
+    let mut cluster = Cluster::new(1);
+    let session = cluster.session(ONE);
+    cluster.heard(ms(5000), &[1]);
+    // Returns what the leader has thought of the store just before its heartbeat.
+    let mut beat = |at| {
+        let before = cluster.leader.leases.liveness(ms(at), &cluster.state, ONE);
+        cluster.leader.leases.on_store_waiting(&cluster.state, ONE, session, ms(at));
+        let renewed = StoreReply::Renewed(cluster.renew(ms(at), ONE, session, 0).unwrap().renewal);
+        cluster.leader.leases.on_store_answered(ms(at), ONE, ms(at), &renewed);
+        before
+    };
+    assert_eq!([6100, 7200, 8300].map(&mut beat), [Late, Late, Unreachable]);
+    assert!((8550..=17_300).step_by(250).all(|at| beat(at) == Live));
+    assert_eq!(beat(18_799), Late);
 }
 
 #[test]

@@ -72,6 +72,25 @@ fn a_move_needs_a_writer_a_healthy_secondary_and_a_spare_replica() {
 }
 
 #[test]
+fn a_primary_whose_heartbeat_is_late_is_not_moved_but_removed_if_it_stays_silent() {
+    let mut cluster = Cluster::new(3);
+    let config = cluster.chunk("/f");
+    let ChunkConfig { handle, epoch, .. } = config;
+    let [a, b, c] = replicas(&config);
+    cluster.heard(ms(5000), &[a.0]);
+    let reporter = Reporter { principal: None, host: "h".into() };
+    let report = PrimaryReport { reporter, handle, epoch, failure: wish(b) };
+    let mut ask = |at| {
+        cluster.heard(ms(at), &[b.0, c.0]);
+        cluster.leader.on_primary_report(ms(at), &cluster.state, &report).map_err(|refusal| refusal.code)
+    };
+    assert_eq!(ask(6499), Err(Code::Busy));
+    let removal = Command::Reconfigure { handle, epoch, remove: vec![a], primary: None };
+    assert_eq!(ask(6500), Ok(Decision::Propose(removal)));
+    assert!(cluster.leader.unreachable_stores(ms(6500)).is_empty());
+}
+
+#[test]
 fn a_client_of_an_earlier_build_moves_only_a_suspected_primary() {
     let mut cluster = Cluster::new(3);
     let config = cluster.chunk("/f");

@@ -51,6 +51,35 @@ fn a_store_is_not_replaced_in_the_grace_period_after_an_election() {
     assert_eq!(late, Judgement { new_suspects: vec![], decision: Ok(removal(&config, member)) });
 }
 
+/// A busy store, or one that has to find the leader again, can miss several heartbeats.
+#[test]
+fn a_store_with_late_heartbeats_keeps_its_replica_but_a_dead_one_delays_writes_only_by_its_lease() {
+    for is_new_leader in [false, true] {
+        let (mut cluster, config, member) = with_chunk();
+        cluster.heard(ms(5000), &[1, 2, 3]);
+        if is_new_leader {
+            cluster.leader.enter_term(2, ms(5000), 0);
+        }
+        for at in (5500..6500).step_by(100) {
+            let judged = report(&mut cluster, at, &config, member, FailureKind::Silent);
+            assert_eq!(judged.decision.unwrap_err().code, Code::Busy, "at {at} ms");
+        }
+        let judged = report(&mut cluster, 6500, &config, member, FailureKind::Silent);
+        assert_eq!(judged, Judgement { new_suspects: vec![], decision: Ok(removal(&config, member)) });
+
+        cluster.remove(&config, member);
+        assert_eq!(cluster.leader.leases.removal_wait_ms(ms(6500), &cluster.state, config.handle), 600);
+    }
+}
+
+#[test]
+fn a_late_heartbeat_does_not_protect_a_slow_store() {
+    let (mut cluster, config, member) = with_chunk();
+    assert_eq!(report_slow(&mut cluster, &config, member, 500, false), []);
+    let judged = report(&mut cluster, 1200, &config, member, FailureKind::Slow);
+    assert_eq!(judged, Judgement { new_suspects: vec![member], decision: Ok(removal(&config, member)) });
+}
+
 #[test]
 fn a_client_replaces_a_primary_only_if_the_masters_do_not_hear_from_it_either() {
     let (mut cluster, config, _) = with_chunk();
@@ -59,10 +88,10 @@ fn a_client_replaces_a_primary_only_if_the_masters_do_not_hear_from_it_either() 
         cluster.leader.on_silent_primary(ms(at), &cluster.state, config.handle, epoch).unwrap()
     };
     let unchanged = Decision::Answer(StoreReply::Config(config.clone()));
-    assert_eq!(complaint(&mut cluster, 5599, config.epoch), unchanged);
-    assert_eq!(complaint(&mut cluster, 5600, config.epoch), removal(&config, config.primary));
+    assert_eq!(complaint(&mut cluster, 6499, config.epoch), unchanged);
+    assert_eq!(complaint(&mut cluster, 6500, config.epoch), removal(&config, config.primary));
     assert_eq!(
-        complaint(&mut cluster, 5600, config.epoch.next()),
+        complaint(&mut cluster, 6500, config.epoch.next()),
         unchanged,
         "the client knows another epoch"
     );

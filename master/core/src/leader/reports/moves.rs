@@ -7,6 +7,7 @@ use super::complaints::UnreachableStore;
 use crate::leader::{Leadership, PROPOSAL_TIMEOUT, ReplicaReport};
 use crate::{Answer, Command, Decision, FailureKind, Metadata, StoreLiveness, require};
 use common::wire::ChunkConfig;
+use common::wire::chunk_master::StoreReply;
 use common::{ChunkHandle, Code, Epoch, Mutant, Principal, Refusal, Span, StoreId, Time};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -140,8 +141,8 @@ impl Leadership {
     ) -> Answer<Decision> {
         let PrimaryReport { ref reporter, handle, epoch, failure } = *report;
         let config = state.storage().config_unless_lost(handle)?;
-        let is_live = self.leases.liveness(now, state, config.primary) == StoreLiveness::Live;
-        if config.epoch != epoch || !is_live {
+        let liveness = self.leases.liveness(now, state, config.primary);
+        if config.epoch != epoch || !matches!(liveness, StoreLiveness::Live | StoreLiveness::Late) {
             return self.on_silent_primary(now, state, handle, epoch);
         }
 
@@ -150,6 +151,13 @@ impl Leadership {
                 let remove = vec![config.primary];
                 Ok(Decision::Propose(Command::Reconfigure { handle, epoch, remove, primary: None }))
             }
+            // It may be dead, and a new primary would then only wait for it.
+            _ if liveness == StoreLiveness::Late => match failure {
+                PrimaryFailure::Silent { .. } => Ok(Decision::Answer(StoreReply::Config(config))),
+                PrimaryFailure::Unreachable { .. } => {
+                    Err(Refusal::new(Code::Busy, "the heartbeat of the primary is late; try again"))
+                }
+            },
             PrimaryFailure::Silent { .. } => {
                 let should_move = is_suspected(state, config.primary)
                     && self.complaints.add_failed_request(now, config.primary);
