@@ -2,7 +2,6 @@
 times of their files, which say nothing about another checkout."""
 
 import hashlib
-import re
 import shutil
 import subprocess
 import tomllib
@@ -24,23 +23,20 @@ def own_packages() -> set[str]:
     return {package["name"] for package in locked_packages() if "source" not in package}
 
 
-def dependencies_in(build: Path) -> set[str]:
-    """The hashes by which cargo names the files of the dependencies that it has built there."""
+def dependencies_in(build: Path) -> set[Path]:
+    """The directories of the dependencies that cargo has built there, as build/PACKAGE/HASH."""
     own = own_packages()
-    units = [unit.name.rpartition("-") for unit in build.glob(".fingerprint/*")]
-    return {digits for package, _, digits in units if package not in own}
+    units = [found.parent for found in build.glob("build/*/*/fingerprint")]
+    return {unit.relative_to(build) for unit in units if unit.parent.name not in own}
 
 
 def copy_dependencies(source: Path, destination: Path) -> None:
     """Replaces `destination`. An interruption leaves no part of a copy under that name."""
-    wanted = dependencies_in(source)
-    partial = destination.with_suffix(".partial")
+    partial = destination.with_suffix(".partial").absolute()
     shutil.rmtree(partial, ignore_errors=True)
-    for folder in [".fingerprint", "build", "deps"]:
-        (partial / folder).mkdir(parents=True)
-        paths = [path for path in (source / folder).glob("*") if wanted & set(re.split("[-.]", path.name))]
-        if paths:
-            subprocess.run(["cp", "--archive", "--target-directory", partial / folder, *paths], check=True)
+    partial.mkdir(parents=True)
+    if units := dependencies_in(source):
+        subprocess.run(["cp", "--archive", "--parents", "--target-directory", partial, *units], cwd=source, check=True)
 
     shutil.rmtree(destination, ignore_errors=True)
     partial.rename(destination)

@@ -123,12 +123,14 @@ class Runner(unittest.TestCase):
         self.assertIn("covers csi, which does not exist", self.ci(status=1))
 
     def test_only_dependencies_are_kept(self):
-        for name in [".fingerprint/own-1a/lib", "deps/libown-1a.rlib", ".fingerprint/rand-2b/lib", "deps/librand-2b.rlib"]:
-            self.write(f"target/debug/{name}", "")
+        for name in ["own/1a/fingerprint/lib", "own/1a/out/lib.rlib", "rand/2b/fingerprint/lib", "rand/2b/out/lib.rlib"]:
+            self.write(f"target/debug/build/{name}", "")
         self.ci()
         (self.top / "target").rename(self.top / "former")
         self.ci()
-        self.assertEqual(sorted(path.name for path in self.top.glob("target/debug/*/*")), ["librand-2b.rlib", "rand-2b"])
+        build = self.top / "target/debug/build"
+        kept = sorted(str(path.relative_to(build)) for path in build.glob("*/*/*/*"))
+        self.assertEqual(kept, ["rand/2b/fingerprint/lib", "rand/2b/out/lib.rlib"])
 
 
 if __name__ == "__main__":

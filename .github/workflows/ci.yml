@@ -28,7 +28,7 @@ jobs:
           - kubernetes
           - overload install
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests mount file systems, and create loop devices and namespaces.
       options: --privileged --init --volume /dev:/dev --volume /tmp
     steps:
@@ -41,9 +41,6 @@ jobs:
         with:
           key: ${{ matrix.groups }}
       - run: rustup component add clippy rustfmt
-      - run: rustup target add aarch64-unknown-linux-gnu
-        if: contains(matrix.groups, 'aarch64')
-        continue-on-error: true
       - run: bash .ci/run ${{ matrix.groups }}
 
   release:
@@ -54,7 +51,7 @@ jobs:
     permissions:
       contents: write
     # The binary needs the glibc of the system on which it is built.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v4
       - run: apt-get update -q && apt-get install -q -y gh python3-venv

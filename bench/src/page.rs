@@ -12,7 +12,7 @@ use common_pages::chart::{Chart, Line};
 use common_pages::definition_list;
 use common_pages::text::{number, time};
 use common_pages::units::format_micros;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The highest percentile in the charts, as a number of nines: 99.99.
 const PERCENTILE_NINES: u32 = 4;
@@ -75,7 +75,7 @@ impl Page<'_> {
         }
     }
 
-    fn headline(&self, title: &str, row: &Row) -> Markup {
+    fn headline(&self, title: &str, row: &Row) -> Html {
         let figure = match row.load_name.split(' ').next() {
             Some("put" | "get") => format!("{} MB/s", number(row.mb_per_s())),
             Some("append" | "random") => format_micros(row.latency_us(0.5)),
@@ -91,7 +91,7 @@ impl Page<'_> {
         }
     }
 
-    fn table(&self, rows: &[Row]) -> Markup {
+    fn table(&self, rows: &[Row]) -> Html {
         let titles =
             [&["MB/s", "op/s"][..], &QUANTILES.map(|(title, _)| title), &["CPU s/GiB", "CPU/op"]].concat();
         let cells = |row: &Row| {
@@ -122,7 +122,7 @@ impl Page<'_> {
 }
 
 /// The first section of a report.
-pub(crate) fn about(cluster: &str) -> Markup {
+pub(crate) fn about(cluster: &str) -> Html {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let about = [
@@ -134,7 +134,7 @@ pub(crate) fn about(cluster: &str) -> Markup {
     html! { section { h2 { "What was measured" } (definition_list(&about)) } }
 }
 
-fn comparison(changes: &[RowComparison]) -> Markup {
+fn comparison(changes: &[RowComparison]) -> Html {
     html! {
         section {
             h2 { "Beside the earlier run" }

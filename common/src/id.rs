@@ -16,20 +16,41 @@ macro_rules! id {
     };
 }
 
-id!(/// The inode number of a file, directory or symlink; never reused.
-    FileId(u64), "f");
-id!(/// A store: one data directory of a chunkserver. Never reused.
-    StoreId(u32), "s");
-id!(/// A chunkserver: the process that serves one or more stores.
-    ServerId(u32), "cs");
-id!(/// A member of the Raft group of masters.
-    MasterId(u64), "m");
-id!(/// The certificate of a client. Never reused. `ClientId` numbers a client's requests instead.
-    ClientNumber(u32), "client");
-id!(/// A store's lease ("session"). Each registration of the store begins a new one.
-    SessionId(u64), "n");
-id!(/// Sequence number: the position of a write in the order of its chunk. The first is 1.
-    Serial(u64), "#");
+id!(
+    /// The inode number of a file, directory or symlink; never reused.
+    FileId(u64),
+    "f"
+);
+id!(
+    /// A store: one data directory of a chunkserver. Never reused.
+    StoreId(u32),
+    "s"
+);
+id!(
+    /// A chunkserver: the process that serves one or more stores.
+    ServerId(u32),
+    "cs"
+);
+id!(
+    /// A member of the Raft group of masters.
+    MasterId(u64),
+    "m"
+);
+id!(
+    /// The certificate of a client. Never reused. `ClientId` numbers a client's requests instead.
+    ClientNumber(u32),
+    "client"
+);
+id!(
+    /// A store's lease ("session"). Each registration of the store begins a new one.
+    SessionId(u64),
+    "n"
+);
+id!(
+    /// Sequence number: the position of a write in the order of its chunk. The first is 1.
+    Serial(u64),
+    "#"
+);
 
 impl Serial {
     /// Above every sequence number in use: at a million writes a second a chunk reaches it after 100,000

@@ -6,7 +6,6 @@ use futures::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use messages::{Capabilities, Empty, PluginInfo};
-use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::net::{UnixListener, UnixStream};
 use tonic::Status;
@@ -44,7 +43,7 @@ pub async fn serve(listener: UnixListener, service: Arc<impl Service>) {
         let service = service.clone();
         let answer = hyper::service::service_fn(move |request| {
             let reply = route(service.clone(), request);
-            async { Ok::<_, Infallible>(reply.await) }
+            async { Ok::<_, !>(reply.await) }
         });
         hyper::server::conn::http2::Builder::new(TokioExecutor::new())
             .serve_connection(TokioIo::new(stream), answer)

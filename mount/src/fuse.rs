@@ -16,7 +16,7 @@ pub(crate) mod xattrs;
 
 use crate::Options;
 use crate::handles::{is_writer, new_handle};
-use crate::kernel::attr::{KernelAttr, exact_nanos, kind_of};
+use crate::kernel::attr::{KernelAttr, exact_nanos};
 use crate::kernel::callers::Callers;
 use crate::kernel::connection::request_id;
 use crate::kernel::identity::MountIdentity;
@@ -35,10 +35,11 @@ use client::file_view::{Age, FileView, WritePath};
 use client::{Changes, FileKind, Owner, SetTime, boot_time};
 use common::{LockRange, Lockable};
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, FopenFlags, INodeNo, KernelConfig, LockOwner,
-    OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
-    ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
-    RequestId, TimeOrNow, WriteFlags,
+    CopyFileRangeFlags, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, KernelConfig,
+    LockOwner, LockType, Mode, OpenFlags, RenameFlags, ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, SecurityContext, SetAttr, TimeOrNow, Whence,
+    WriteFlags, XattrFlags,
 };
 use metrics::{Op, RequestMetrics};
 use read_dispatch::{PendingReply, ReadDispatcher, ReadRequest};
@@ -48,7 +49,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
@@ -126,11 +127,11 @@ impl Dispatcher {
         Ok(self.mount.loss_checks().check_handle(self.view.file_id(ino), handle)?)
     }
 
-    /// Locks a range, or unlocks it if `typ` says so.
-    fn change_lock(&self, req: &Request, wanted: LockRequest, typ: i32, reply: ReplyEmpty) {
+    /// Locks a range, or unlocks it if `kind` says so.
+    fn change_lock(&self, req: &Request, wanted: LockRequest, kind: LockType, reply: ReplyEmpty) {
         let Some((call, reply)) = self.admit(req, Op::Setlk, reply) else { return };
         let LockRequest { target, owner, range, .. } = wanted;
-        if typ == libc::F_UNLCK {
+        if kind == LockType::Unlock {
             return call.run_and_reply(reply, async move |mount| {
                 mount.locks().unlock(target, owner, range.first, range.last).await
             });
@@ -176,22 +177,14 @@ impl Filesystem for Dispatcher {
         &self,
         req: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        wanted: SetAttr,
         fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let Some((call, reply)) = self.admit(req, Op::Setattr, reply) else { return };
+        let SetAttr { uid, gid, size, atime, mtime, .. } = wanted;
+        let mode = wanted.mode.map(|mode| mode.bits().into());
         let id = self.view.file_id(ino);
         let call = call.on_possibly_open(id).under_locks(Some(id), size.is_some());
         if let Some(Err(e)) = fh.map(|fh| self.check_handle(ino, fh)) {
@@ -232,18 +225,23 @@ impl Filesystem for Dispatcher {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         rdev: u32,
         maker: fuser::Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let Some((call, reply)) = self.admit(req, Op::Mknod, reply) else { return };
         let place = self.entry_name(parent, name);
-        let new = match kind_of(mode) {
-            Some(FileKind::File) => NewInode::EmptyFile,
-            Some(kind) => NewInode::Special(kind, rdev),
-            None => return reply.error(fuser::Errno::EINVAL),
+        let new = match kind {
+            FileType::RegularFile => NewInode::EmptyFile,
+            FileType::NamedPipe => NewInode::Special(FileKind::Fifo, rdev),
+            FileType::Socket => NewInode::Special(FileKind::Socket, rdev),
+            FileType::CharDevice => NewInode::Special(FileKind::CharacterDevice, rdev),
+            FileType::BlockDevice => NewInode::Special(FileKind::BlockDevice, rdev),
+            FileType::Directory | FileType::Symlink => return reply.error(fuser::Errno::EINVAL),
         };
         let mode = self.view.new_inode_mode(place.directory, mode, umask);
         call.make_inode(reply, place, new, mode, maker);
@@ -254,9 +252,10 @@ impl Filesystem for Dispatcher {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         maker: fuser::Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let Some((call, reply)) = self.admit(req, Op::Mkdir, reply) else { return };
@@ -290,6 +289,7 @@ impl Filesystem for Dispatcher {
         name: &OsStr,
         target: &Path,
         maker: fuser::Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let Some((call, reply)) = self.admit(req, Op::Symlink, reply) else { return };
@@ -359,11 +359,12 @@ impl Filesystem for Dispatcher {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        OpenFlags(flags): OpenFlags,
         _kill_suid_gid: bool,
         maker: fuser::Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let Some((call, reply)) = self.admit(req, Op::Create, reply) else { return };
@@ -511,26 +512,26 @@ impl Filesystem for Dispatcher {
         lock_owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
-        pid: u32,
+        kind: LockType,
         reply: ReplyLock,
     ) {
         let Some((call, reply)) = self.admit(req, Op::Getlk, reply) else { return };
         let target = Lockable { file: self.view.file_id(ino), flock: false };
-        let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
+        let range = LockRange { first: start, last: end, exclusive: kind == LockType::Write };
         let wanted = LockRequest {
             target,
             range,
             owner: lock_owner.0,
             handle: fh.0,
-            pid,
+            // The kernel does not say who asks.
+            pid: 0,
             descent: None,
             is_blocking: false,
         };
         let conflict = call.run(async move |mount| mount.find_conflict(wanted).await);
         call.answer(reply, conflict, move |reply, _, conflict| {
-            let Some((range, pid)) = conflict else { return reply.locked(start, end, libc::F_UNLCK, 0) };
-            let kind = if range.exclusive { libc::F_WRLCK } else { libc::F_RDLCK };
+            let Some((range, pid)) = conflict else { return reply.locked(start, end, LockType::Unlock, 0) };
+            let kind = if range.exclusive { LockType::Write } else { LockType::Read };
             // The kernel accepts no greater offset.
             reply.locked(range.first, range.last.min(i64::MAX as u64), kind, pid);
         });
@@ -544,13 +545,13 @@ impl Filesystem for Dispatcher {
         lock_owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
+        kind: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
     ) {
         let target = Lockable { file: self.view.file_id(ino), flock: false };
-        let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
+        let range = LockRange { first: start, last: end, exclusive: kind == LockType::Write };
         let wanted = LockRequest {
             target,
             range,
@@ -560,7 +561,7 @@ impl Filesystem for Dispatcher {
             descent: None,
             is_blocking: sleep,
         };
-        self.change_lock(req, wanted, typ, reply);
+        self.change_lock(req, wanted, kind, reply);
     }
 
     fn flock(
@@ -569,13 +570,13 @@ impl Filesystem for Dispatcher {
         ino: INodeNo,
         fh: FileHandle,
         lock_owner: LockOwner,
-        typ: i32,
+        kind: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
     ) {
         let target = Lockable { file: self.view.file_id(ino), flock: true };
-        let range = LockRange { first: 0, last: i64::MAX as u64, exclusive: typ == libc::F_WRLCK };
+        let range = LockRange { first: 0, last: i64::MAX as u64, exclusive: kind == LockType::Write };
         let wanted = LockRequest {
             target,
             range,
@@ -585,7 +586,7 @@ impl Filesystem for Dispatcher {
             descent: None,
             is_blocking: sleep,
         };
-        self.change_lock(req, wanted, typ, reply);
+        self.change_lock(req, wanted, kind, reply);
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
@@ -667,8 +668,9 @@ impl Filesystem for Dispatcher {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
         let Some((call, reply)) = self.admit(req, Op::Setxattr, reply) else { return };
@@ -682,8 +684,8 @@ impl Filesystem for Dispatcher {
         }
 
         let exists = match flags {
-            libc::XATTR_CREATE => Some(false),
-            libc::XATTR_REPLACE => Some(true),
+            XattrFlags::XATTR_CREATE => Some(false),
+            XattrFlags::XATTR_REPLACE => Some(true),
             _ => None,
         };
         let caller = XattrCaller {
@@ -729,10 +731,11 @@ impl Filesystem for Dispatcher {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let Some((call, reply)) = self.admit(req, Op::Fallocate, reply) else { return };
+        let mode = mode.bits();
         let id = self.view.file_id(ino);
         let call = call.on_open(id).under_locks(Some(id), mode & ZEROING_MODES != 0);
         if let Err(e) = self.check_handle(ino, fh) {
@@ -756,7 +759,7 @@ impl Filesystem for Dispatcher {
         offset_out: u64,
         len: u64,
         _flags: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         let Some((call, reply)) = self.admit(req, Op::CopyFileRange, reply) else { return };
         let from = self.view.file_id(ino_in);
@@ -769,7 +772,7 @@ impl Filesystem for Dispatcher {
         let copy = RangeCopy { from, range, to, handle: fh_out, at: offset_out };
         let copied = copy.run(self.mount.clone(), call.range_change(keeps_set_ids(req)));
         let copied = call.synced_for_nfs(to, fh_out, copied);
-        call.answer(reply, copied, |reply, _, len| reply.written(len as u32));
+        call.answer(reply, copied, |reply, _, len| reply.copied(len));
     }
 
     fn lseek(
@@ -777,21 +780,16 @@ impl Filesystem for Dispatcher {
         req: &Request,
         ino: INodeNo,
         _fh: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
         let Some((call, reply)) = self.admit(req, Op::Lseek, reply) else { return };
         let id = self.view.file_id(ino);
         let call = call.on_open(id);
-        let data = match whence {
-            libc::SEEK_DATA => true,
-            libc::SEEK_HOLE => false,
-            _ => return reply.error(fuser::Errno::EINVAL),
-        };
         let found = call.run(async move |mount| {
-            let found = mount.seek(id, u64::try_from(offset).map_err(|_| Errno::ENXIO)?, data).await?;
-            found.and_then(|at| i64::try_from(at).ok()).ok_or(Errno::ENXIO)
+            let found = mount.seek(id, offset, whence == Whence::Data).await?;
+            found.filter(|at| i64::try_from(*at).is_ok()).ok_or(Errno::ENXIO)
         });
         call.answer(reply, found, |reply, _, at| reply.offset(at));
     }

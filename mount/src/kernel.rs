@@ -55,12 +55,6 @@ pub fn is_mounted(point: &Path) -> io::Result<bool> {
     Ok(fuse_mount_at(point)?.is_some())
 }
 
-/// Whether the kernel accepts the option `subtype`, which lists the mount as `fuse.cairn`. Earlier kernels
-/// refuse it.
-pub(crate) fn supports_subtype_option() -> bool {
-    kernel_version() >= Version { major: 5, minor: 4 }
-}
-
 /// Whether the kernel honours the invalidation of a negative dentry. Some releases from 6.19 to 7.1 ignore
 /// it.
 pub(crate) fn invalidates_negative_entries() -> bool {

@@ -19,7 +19,7 @@ use client::{Attr, Client};
 use common::FileId;
 use common::wire::client_master::ACL_XATTRS;
 use create_retries::CreateRetries;
-use fuser::{FileHandle, INodeNo};
+use fuser::{FileHandle, INodeNo, Mode};
 use futures::future::{FutureExt, OptionFuture};
 use generations::Generations;
 use inodes::KernelInodes;
@@ -146,9 +146,9 @@ impl KernelView {
     }
 
     /// The permission bits of a new inode. An inherited access control list replaces the umask.
-    pub fn new_inode_mode(&self, parent: FileId, mode: u32, umask: u32) -> u32 {
+    pub fn new_inode_mode(&self, parent: FileId, mode: Mode, umask: Mode) -> u32 {
         let inherits = self.has_acls && !self.inodes.lacks_acl(parent, ACL_XATTRS[1]);
-        if inherits { mode & 0o7777 } else { mode & !umask & 0o7777 }
+        (if inherits { mode } else { mode - umask }).bits().into()
     }
 
     /// Discards the cached contents and attributes of a file, after any change other than a sequential write.

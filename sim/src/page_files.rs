@@ -3,7 +3,6 @@
 use common::checksum::crc32c;
 use master_core::{CommitStep, Metadata, Page, PageList, PageLocation, SavedPages};
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::rc::Rc;
 
 /// The content of the file of one Raft snapshot.
@@ -55,7 +54,7 @@ impl PageFiles {
         let file_bytes = |number| self.directory.file(number).map_or(0, |file| file.new_pages.len() as u64);
         let keep = self.saved.files_to_keep(state, file_bytes);
         let mut new_pages = vec![];
-        let Ok::<_, Infallible>((list, saved)) = self.saved.save(state, &keep, |page| {
+        let Ok::<_, !>((list, saved)) = self.saved.save(state, &keep, |page| {
             new_pages.extend_from_slice(page);
             Ok((new_pages.len() - page.len()) as u64)
         });
@@ -122,10 +121,10 @@ impl PageFiles {
     }
 }
 
-type Emit<'a> = &'a mut dyn FnMut(Vec<u8>) -> Result<(), Infallible>;
+type Emit<'a> = &'a mut dyn FnMut(Vec<u8>) -> Result<(), !>;
 
 /// The parts that `encode` emits.
-fn collect(encode: impl FnOnce(Emit) -> Result<(), Infallible>) -> Vec<Vec<u8>> {
+fn collect(encode: impl FnOnce(Emit) -> Result<(), !>) -> Vec<Vec<u8>> {
     let mut parts = vec![];
     let Ok(()) = encode(&mut |part| {
         parts.push(part);

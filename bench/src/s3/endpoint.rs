@@ -12,7 +12,6 @@ use hyper::{Method, Request, Uri};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::{digest, hmac};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::net::TcpStream;
@@ -27,7 +26,7 @@ const ESCAPED_CHARS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').rem
 const UNSIGNED_PAYLOAD: &str = "UNSIGNED-PAYLOAD";
 const SIGNED_HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
 
-type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
+type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, !>>>;
 
 /// A gateway, and the S3 key for it.
 pub(super) struct Endpoint {
@@ -49,8 +48,7 @@ impl Endpoint {
         let url = variable("AWS_ENDPOINT_URL")?;
         let address =
             url.parse::<Uri>().ok().filter(|uri| uri.scheme_str() == Some("http")).and_then(|uri| {
-                Some(format!("{}:{}", uri.host()?, uri.port_u16().unwrap_or(80)))
-                    .filter(|_| uri.path() == "/")
+                (uri.path() == "/").then_some(format!("{}:{}", uri.host()?, uri.port_u16().unwrap_or(80)))
             });
         Ok(Endpoint {
             address: address.with_context(|| {

@@ -8,7 +8,6 @@ use common::StoreId;
 use common::wire::caps::{CapReply, CapRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common_net::{Masters, Unanswered, Wait};
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc};
 
@@ -20,7 +19,7 @@ pub(super) async fn follow(
     store: StoreId,
     has_work: &Notify,
     shard: mpsc::UnboundedSender<ToShard>,
-) -> Infallible {
+) -> ! {
     let request = MasterRequest::Caps(CapRequest::BackgroundShare { store });
     loop {
         has_work.notified().await;

@@ -10,7 +10,6 @@ use common::PublicKey;
 use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common_net::{CredentialFile, Wait};
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -26,7 +25,7 @@ const PROPAGATION_DELAY: Duration = Duration::from_millis(if cfg!(test) { 50 } e
 
 /// When the masters report a change, saves the list of callers, and renews the server's certificate or gets
 /// its first one. Runs until the server ends.
-pub async fn keep_current(server: &Server) -> Infallible {
+pub async fn keep_current(server: &Server) -> ! {
     let mut problem = LogThrottle::default();
     let mut saved = None;
     if server.credential.copy().is_some() {

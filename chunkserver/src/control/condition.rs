@@ -15,7 +15,6 @@ use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::{Code, SessionId, StoreId};
 use common_net::Unanswered;
 use parking_lot::Mutex;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc};
@@ -58,7 +57,7 @@ impl<'a> ConditionReports<'a> {
     }
 
     /// Sends the reports. The caller sets `has_new_damage` after it has reported a damaged copy.
-    pub async fn keep_reporting(&self, has_new_damage: &AtomicBool) -> Infallible {
+    pub async fn keep_reporting(&self, has_new_damage: &AtomicBool) -> ! {
         let mut acknowledged = None;
         let mut sent_at = Instant::now();
         loop {
@@ -86,7 +85,7 @@ impl<'a> ConditionReports<'a> {
 
     /// Saves the faults when they have changed. This runs beside the reports, which must go on if the disk
     /// hangs.
-    pub async fn keep_saving(&self) -> Infallible {
+    pub async fn keep_saving(&self) -> ! {
         loop {
             self.may_save.notified().await;
             let pause = self.save().await;

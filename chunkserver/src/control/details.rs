@@ -8,7 +8,6 @@ use common::limits::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
 use common::wire::chunk_master::{StoreDetails, StoreReply, StoreRequest};
 use common::{Feature, StoreId};
 use common_net::Masters;
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -42,7 +41,7 @@ pub async fn report(masters: &Masters, meta: &Meta, dir: &DirThreads) {
 
 /// Reports the store's label, with retries. An empty label is not sent to masters whose version has no
 /// labels.
-pub async fn report_label(masters: &Masters, store: StoreId, label: String) -> Infallible {
+pub async fn report_label(masters: &Masters, store: StoreId, label: String) -> ! {
     let has_label = !label.is_empty();
     let request = StoreRequest::Label { store, label };
     let mut pause = RETRY_PAUSE_MIN;
@@ -55,7 +54,7 @@ pub async fn report_label(masters: &Masters, store: StoreId, label: String) -> I
             None => false,
         };
         if is_done {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(LABEL_PAUSE_MAX);

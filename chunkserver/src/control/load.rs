@@ -7,7 +7,6 @@ use common::wire::chunk_master::StoreRequest;
 use common::wire::figures::FIGURES_MS;
 use common::{Code, Feature, SessionId, StoreId};
 use common_net::Unanswered;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -27,7 +26,7 @@ pub async fn report(
     store: StoreId,
     session: SessionId,
     takes_late_fields: &AtomicBool,
-) -> Infallible {
+) -> ! {
     let mut pause = REPORT_INTERVAL;
     loop {
         let until = Instant::now() + pause;

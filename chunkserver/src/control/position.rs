@@ -10,7 +10,6 @@ use chunkserver_core::position::{POSITION_REPORT_MS, PositionCheck, RecordedPosi
 use common::wire::chunk_master::{Register, StoreReply, StoreRequest};
 use common::{Refusal, SessionId, StoreId};
 use common_net::{Masters, Unanswered};
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -78,12 +77,7 @@ impl PositionReports {
     }
 
     /// Reports the position whenever it has changed, as long as the store has this lease.
-    pub async fn keep_reporting(
-        &mut self,
-        masters: &Masters,
-        store: StoreId,
-        session: SessionId,
-    ) -> Infallible {
+    pub async fn keep_reporting(&mut self, masters: &Masters, store: StoreId, session: SessionId) -> ! {
         self.lease = Some((store, session));
         loop {
             let next = tokio::time::sleep(Duration::from_millis(POSITION_REPORT_MS));

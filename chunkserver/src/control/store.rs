@@ -22,7 +22,6 @@ use common::wire::strips::RememberedCluster;
 use common::{ChunkHandle, Code, Refusal, SessionId, Span, StoreId};
 use common_net::{Masters, Unanswered};
 use parking_lot::Mutex;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -110,7 +109,7 @@ pub async fn store(
 }
 
 /// Keeps reporting a store's failure, since a new leader would otherwise know only that the store is down.
-pub async fn repeat_failure(server: &Server, store: usize) -> Infallible {
+pub async fn repeat_failure(server: &Server, store: usize) -> ! {
     loop {
         if let Some((store, session)) = server.monitor.last_lease(store) {
             let _ =
@@ -121,7 +120,7 @@ pub async fn repeat_failure(server: &Server, store: usize) -> Infallible {
 }
 
 /// Tells the shard when the server no longer trusts an authority.
-async fn relay_trust_changes(own: &OwnCredential, to: mpsc::UnboundedSender<ToShard>) -> Infallible {
+async fn relay_trust_changes(own: &OwnCredential, to: mpsc::UnboundedSender<ToShard>) -> ! {
     let mut ended = own.trust_ended();
     while ended.changed().await.is_ok() {
         let _ = to.send(ToShard::TrustEnded);

@@ -6,7 +6,6 @@ use crate::io::disk::usable_space;
 use chunkserver_core::Stats;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -68,7 +67,7 @@ impl DiskShare {
     }
 
     /// Checks the free space periodically.
-    pub async fn watch(self, dir: &DirThreads) -> Infallible {
+    pub async fn watch(self, dir: &DirThreads) -> ! {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             // Ignore errors here: if the disk has failed, its next operation reports that.

@@ -8,7 +8,6 @@ use crate::io::disk::{SUBDIRECTORIES, path_of};
 use chunkserver_core::io::FileRef;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -258,7 +257,7 @@ impl KnownFiles {
     }
 
     /// Calls `on_lost` with the reason when a file of the store is gone or too short, or the disk has failed.
-    pub async fn watch(self, dir: &DirThreads, on_lost: impl Fn(String)) -> Infallible {
+    pub async fn watch(self, dir: &DirThreads, on_lost: impl Fn(String)) -> ! {
         let mut has_warned = false;
         loop {
             let known = self.clone();

@@ -5,7 +5,6 @@ mod omitted;
 
 use anyhow::{Context, bail};
 use rustix::io::Errno;
-use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -49,7 +48,7 @@ fn is_from_mount_fuse(words: &[OsString]) -> bool {
 /// Unmounts on behalf of umount(8), with its options. Flushes write-behind changes first, because at shutdown
 /// the network goes down soon afterwards. `-f` and `-l` skip the flush: they are for mounts with unreachable
 /// servers.
-fn umount(words: Vec<OsString>) -> anyhow::Result<Infallible> {
+fn umount(words: Vec<OsString>) -> anyhow::Result<!> {
     let point = words.first().context("usage: umount.fuse.cairn MOUNT-POINT, as umount(8) calls it")?;
     let is_urgent = |word: &OsString| {
         word.to_str().is_some_and(|word| word.starts_with('-') && word.contains(['f', 'l']))

@@ -14,7 +14,6 @@ use common_net::{CertificateStatus, Credential, JoinError, Token, certificate_st
 use master::credential::CREDENTIAL_FILE;
 use ops::cluster::{AdmittedServers, CLIENT_FILE, JoiningHost};
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
@@ -24,7 +23,7 @@ use std::process::Command;
 
 /// Joins with one chunkserver, and with a master if the cluster has fewer than three. Then starts the same
 /// command without the token. Returns only after an error.
-pub fn join_host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
+pub fn join_host(args: &Up, given: &str) -> anyhow::Result<!> {
     let file = args.dir.join(CLIENT_FILE);
     if file.exists() {
         let own = read_client_file(&file)?;
@@ -377,7 +376,7 @@ async fn create_administrator(
 }
 
 /// Re-executes this command without the join token, since all local users can see command lines.
-pub fn continue_without_token() -> anyhow::Result<Infallible> {
+pub fn continue_without_token() -> anyhow::Result<!> {
     let args = without_token(std::env::args_os().skip(1));
     let error = Command::new(std::env::current_exe()?).args(args).exec();
     Err(anyhow!(error).context("start this command without the token"))

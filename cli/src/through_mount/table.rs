@@ -30,7 +30,7 @@ impl Mount {
     }
 
     fn is_cluster(&self) -> bool {
-        // Early builds and old kernels show no subtype. Then check the source: `mount.cairn` names the
+        // Mounts of earlier builds can lack the subtype. Then check the source: `mount.cairn` names the
         // cluster there.
         let names_cluster = || {
             let cluster = self.named_cluster();

@@ -371,7 +371,7 @@ impl FileWriter {
             Err(error) => {
                 let is_final =
                     matches!(error, Error::Refused(_)) && !self.client.inner.masters.may_have_duplicates();
-                self.file = Some(file).filter(|_| is_final);
+                self.file = is_final.then_some(file);
                 Err(error)
             }
         }

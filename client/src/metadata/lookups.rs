@@ -87,7 +87,7 @@ impl Client {
 
         attr.length = layout.len();
         let serial = layout.serial();
-        let layout = Some(layout).filter(|_| is_one);
+        let layout = is_one.then_some(layout);
         Ok(ExactStat { serial, layout, read_ns, ..ExactStat::from(attr) })
     }
 

@@ -1,7 +1,7 @@
 //! Charts, as SVG. The texts around them are HTML, so that they keep their size on each screen.
 
 use super::text::{number, with_commas};
-use maud::{Markup, Render, html};
+use maud::{Output, ToHtml, html};
 
 /// Width and height in the chart's own units. The page stretches it.
 const WIDTH: f64 = 1000.0;
@@ -87,8 +87,8 @@ impl Chart {
     }
 }
 
-impl Render for Chart {
-    fn render(&self) -> Markup {
+impl ToHtml for Chart {
+    fn append_html_to(&self, output: &mut Output) {
         let (low, high) = self.y_range();
         let share = |value: f64| {
             if self.is_logarithmic { (value.max(low) / low).ln() / (high / low).ln() } else { value / high }
@@ -104,7 +104,7 @@ impl Render for Chart {
         common::cold::sort(&mut kinds);
         kinds.dedup();
 
-        html! {
+        output.push(html! {
             figure {
                 figcaption {
                     strong { (self.title) } " "
@@ -138,7 +138,7 @@ impl Render for Chart {
                     div.ticks { @for tick in &self.ticks { span { (tick) } } }
                 }
             }
-        }
+        });
     }
 }
 
@@ -168,9 +168,9 @@ mod tests {
     fn a_line_has_a_gap_where_nothing_is_known() {
         let values = [Some(1.0), Some(2.0), None, None, Some(4.0)];
         assert_eq!(points(&values, |value| value / 4.0), ["0.0,75.0 250.0,50.0", "1000.0,0.0 1000.0,0.0"]);
-        assert_eq!(chart(&values, false).render().into_string().matches("<polyline").count(), 2);
+        assert_eq!(chart(&values, false).to_html().into_string().matches("<polyline").count(), 2);
         for is_logarithmic in [false, true] {
-            assert!(!chart(&[Some(0.0)], is_logarithmic).render().into_string().contains("NaN"));
+            assert!(!chart(&[Some(0.0)], is_logarithmic).to_html().into_string().contains("NaN"));
         }
     }
 }

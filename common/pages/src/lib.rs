@@ -5,12 +5,12 @@ pub mod chart;
 pub mod text;
 pub mod units;
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 pub const STYLE: &str = include_str!("style.css");
 
 /// A self-contained page, without scripts or external resources.
-pub fn report(title: &str, content: &Markup) -> String {
+pub fn report(title: &str, content: &Html) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -19,7 +19,7 @@ pub fn report(title: &str, content: &Markup) -> String {
                 meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (title) }
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body {
                 header { nav { h1.brand { (title) } } }
@@ -46,7 +46,7 @@ pub fn escape_direction_controls(page: &str) -> String {
 }
 
 /// Renders text, with the parts between backquotes as code.
-pub fn with_code_spans(text: &str) -> Markup {
+pub fn with_code_spans(text: &str) -> Html {
     html! {
         @for (n, part) in text.split('`').enumerate() {
             @if n % 2 == 1 { code { (part) } } @else { (part) }
@@ -55,6 +55,6 @@ pub fn with_code_spans(text: &str) -> Markup {
 }
 
 /// A definition list of names and values.
-pub fn definition_list(facts: &[(&str, String)]) -> Markup {
+pub fn definition_list(facts: &[(&str, String)]) -> Html {
     html! { dl.facts { @for (name, value) in facts { div { dt { (name) } dd.item { (value) } } } } }
 }

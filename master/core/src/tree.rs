@@ -389,7 +389,7 @@ impl Tree {
 
         if let Some(atime) = atime {
             let agree = atime == self.inodes[&id].mtime_ns;
-            self.change_extra(id, |extra| extra.atime_ns = Some(atime).filter(|_| !agree));
+            self.change_extra(id, |extra| extra.atime_ns = (!agree).then_some(atime));
             self.change(id, |inode| inode.set_atime_is_mtime(agree));
         }
     }

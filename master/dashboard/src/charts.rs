@@ -8,7 +8,7 @@ use common::wire::health::Severity;
 use common::wire::health::events::EventKind;
 use common_pages::chart::{Chart, Line, Mark};
 use common_pages::text::number;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::cmp::Reverse;
 
 /// The periods that a visitor can choose, in minutes, with their labels.
@@ -37,7 +37,7 @@ impl Period {
     }
 
     /// The links to all periods.
-    pub fn switch(self) -> Markup {
+    pub fn switch(self) -> Html {
         html! {
             div.switch id="period" {
                 @for (minutes, label) in PERIODS {
@@ -103,7 +103,7 @@ impl Timeline {
     }
 
     /// Draws a chart for each title with its lines. The script puts the ticks into the browser's time zone.
-    pub fn plots(&self, charts: Vec<(&str, Vec<Line>)>) -> Markup {
+    pub fn plots(&self, charts: Vec<(&str, Vec<Line>)>) -> Html {
         let in_utc =
             |at_ns: &i64| chrono::DateTime::from_timestamp_nanos(*at_ns).format("%H:%M UTC").to_string();
         let ticks_ms: Vec<String> =
@@ -132,7 +132,7 @@ pub fn latency_ms(p99_us: Option<u64>) -> Option<f64> {
     p99_us.map(|us| us.min(10_000_000) as f64 / 1000.0)
 }
 
-pub fn history_section(found: &ClusterReport, query: Query) -> Markup {
+pub fn history_section(found: &ClusterReport, query: Query) -> Html {
     let period = Period::chosen(query, found);
     let loads = found.load_by_minute.as_slice();
     let trends = found.trends.as_slice();

@@ -9,7 +9,7 @@ use common::wire::figures::clients::{CLIENT_LOAD_SECONDS, ClientLoad, IoCounts};
 use common::wire::figures::trends::{BUSY_CLIENTS_MAX, BusyClient, MinuteTrend};
 use common_pages::chart::Line;
 use common_pages::text::{bytes, number, with_commas};
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -96,7 +96,7 @@ fn peak_began_ns(day: &ClientDay, now_ns: i64) -> i64 {
 }
 
 /// The card, and the time by which it is sorted: the middle of the client's busiest minute.
-pub fn noisy_client_card(found: &ClusterReport) -> Option<(i64, Markup)> {
+pub fn noisy_client_card(found: &ClusterReport) -> Option<(i64, Html)> {
     let days = ranked(&found.trends);
     let factor = noise_factor(&days)?;
     let peak = days[0].peak;
@@ -121,7 +121,7 @@ fn connected_clients(found: &ClusterReport) -> &[ClientLoad] {
     found.restricted.as_ref().map(|parts| parts.clients.as_slice()).unwrap_or_default()
 }
 
-pub fn busiest_section(found: &ClusterReport) -> Markup {
+pub fn busiest_section(found: &ClusterReport) -> Html {
     let connected = connected_clients(found);
     html! {
         section {
@@ -133,7 +133,7 @@ pub fn busiest_section(found: &ClusterReport) -> Markup {
     }
 }
 
-pub fn clients_page(found: &ClusterReport, query: Query) -> Markup {
+pub fn clients_page(found: &ClusterReport, query: Query) -> Html {
     let connected = connected_clients(found);
     let days = ranked(&found.trends);
     let period = Period::chosen(query, found);
@@ -171,7 +171,7 @@ pub fn clients_page(found: &ClusterReport, query: Query) -> Markup {
     }
 }
 
-fn days_table(days: &[ClientDay], rows_max: usize, now_ns: i64) -> Markup {
+fn days_table(days: &[ClientDay], rows_max: usize, now_ns: i64) -> Html {
     const FIGURES: [&str; 5] = ["Peak requests/s", "Peak MB/s", "Requests", "Read", "Written"];
     let figures = |day: &ClientDay| {
         [
@@ -201,7 +201,7 @@ fn days_table(days: &[ClientDay], rows_max: usize, now_ns: i64) -> Markup {
     }
 }
 
-fn clients_table(clients: &[ClientLoad]) -> Markup {
+fn clients_table(clients: &[ClientLoad]) -> Html {
     const RATES: [&str; 4] = ["To masters/s", "To stores/s", "Read MB/s", "Written MB/s"];
     html! {
         @if clients.is_empty() { p { "No client is connected." } }

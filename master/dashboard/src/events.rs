@@ -10,7 +10,7 @@ use common::wire::figures::MINUTES_PER_DAY;
 use common::wire::health::Severity;
 use common::wire::health::events::EventKind;
 use common_pages::text::{age, counted, with_commas};
-use maud::{Markup, html};
+use maud::{Html, html};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 const EVENT_ROWS_MAX: usize = 200;
@@ -28,9 +28,9 @@ const HOURS: [(&str, &str); 4] =
     [("", "Any time"), ("1", "Last hour"), ("24", "Last 24 hours"), ("168", "Last 7 days")];
 
 /// What went wrong in the last day, whether or not it is over, the earliest first.
-pub fn last_day_section(found: &ClusterReport) -> Markup {
+pub fn last_day_section(found: &ClusterReport) -> Html {
     let all = incidents(found.episodes(), found.now_ns - i64::from(MINUTES_PER_DAY) * MINUTE_NS);
-    let mut cards: Vec<(i64, Markup)> =
+    let mut cards: Vec<(i64, Html)> =
         all.iter().map(|incident| (incident.worst.began_ns, incident_card(found, incident))).collect();
     cards.extend(noisy_client_card(found));
     common::cold::sort_by_key(&mut cards, |(at_ns, _)| *at_ns);
@@ -44,7 +44,7 @@ pub fn last_day_section(found: &ClusterReport) -> Markup {
     }
 }
 
-fn incident_card(found: &ClusterReport, incident: &Incident) -> Markup {
+fn incident_card(found: &ClusterReport, incident: &Incident) -> Html {
     let worst = incident.worst;
     let link = format!("/events?hours=24&q={}", utf8_percent_encode(&worst.note.code, NON_ALPHANUMERIC));
     html! {
@@ -84,7 +84,7 @@ fn length_of(episode: &Episode, now_ns: i64) -> Option<String> {
     }
 }
 
-pub fn events_page(found: &ClusterReport, query: Query) -> Markup {
+pub fn events_page(found: &ClusterReport, query: Query) -> Html {
     let kind = query.field("kind");
     let hours = query.field("hours");
     let since_ns =
@@ -108,7 +108,7 @@ pub fn events_page(found: &ClusterReport, query: Query) -> Markup {
     }
 }
 
-fn choice(name: &str, title: &str, options: &[(&str, &str)], chosen: &str) -> Markup {
+fn choice(name: &str, title: &str, options: &[(&str, &str)], chosen: &str) -> Html {
     html! {
         select name=(name) aria-label=(title) {
             @for (value, label) in options { option value=(value) selected[*value == chosen] { (label) } }
@@ -116,7 +116,7 @@ fn choice(name: &str, title: &str, options: &[(&str, &str)], chosen: &str) -> Ma
     }
 }
 
-pub fn episodes_table(episodes: &[&Episode], now_ns: i64) -> Markup {
+pub fn episodes_table(episodes: &[&Episode], now_ns: i64) -> Html {
     html! {
         table.story {
             @for episode in episodes.iter().take(EVENT_ROWS_MAX) {

@@ -5,7 +5,7 @@ use super::view::{ChunkRow, FilesView, PathContent};
 use common::StoreId;
 use common::wire::space::SizedEntry;
 use common_pages::text::{bytes, counted, name, with_commas};
-use maud::{Markup, html};
+use maud::{Html, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 pub fn files_page(view: &FilesView) -> String {
@@ -33,7 +33,7 @@ fn path_prefixes(path: &[u8]) -> Vec<(String, Vec<u8>)> {
 }
 
 /// Breadcrumbs: the path, with a link to each ancestor.
-fn breadcrumbs(path: &[u8]) -> Markup {
+fn breadcrumbs(path: &[u8]) -> Html {
     let steps = path_prefixes(path);
     html! {
         h2.way {
@@ -50,7 +50,7 @@ fn breadcrumbs(path: &[u8]) -> Markup {
 }
 
 /// Entries of a directory, with their sizes and their quotas.
-pub fn directory_table(path: &[u8], entries: &[SizedEntry], more: bool) -> Markup {
+pub fn directory_table(path: &[u8], entries: &[SizedEntry], more: bool) -> Html {
     html! {
         @if entries.is_empty() { p { "This directory is empty." } }
         @else {
@@ -75,11 +75,11 @@ pub fn directory_table(path: &[u8], entries: &[SizedEntry], more: bool) -> Marku
     }
 }
 
-pub fn path_link(path: &[u8]) -> Markup {
+pub fn path_link(path: &[u8]) -> Html {
     html! { a href=(link(path)) { (name(path)) } }
 }
 
-fn chunks_table(length: u64, chunks: &[ChunkRow], count: u32) -> Markup {
+fn chunks_table(length: u64, chunks: &[ChunkRow], count: u32) -> Html {
     let names = |stores: &[StoreId]| stores.iter().map(StoreId::to_string).collect::<Vec<_>>().join(", ");
     html! {
         p { (bytes(length)) " in " (counted(count.into(), "chunk", "chunks")) }

@@ -4,7 +4,7 @@ use super::query::Query;
 use common::wire::health::Severity;
 use common_pages::text::time;
 use common_pages::{escape_direction_controls, with_code_spans};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 /// Shown to visitors who may not see names of files and clients.
 const NAMES_HIDDEN_NOTICE: &str = "Files, events and clients are shown only to root, to the user as which this master runs, and to visitors \
@@ -54,7 +54,7 @@ impl Tab {
     }
 }
 
-pub fn document(title: &str, tab: Tab, content: &Markup) -> String {
+pub fn document(title: &str, tab: Tab, content: &Html) -> String {
     let current = |other: Tab| (tab == other).then_some("page");
     let page = html! {
         (DOCTYPE)
@@ -85,18 +85,18 @@ pub fn document(title: &str, tab: Tab, content: &Markup) -> String {
     escape_direction_controls(&page.into_string())
 }
 
-pub fn names_hidden_section() -> Markup {
+pub fn names_hidden_section() -> Html {
     html! { section { p { (with_code_spans(NAMES_HIDDEN_NOTICE)) } } }
 }
 
 /// A time in UTC, which the script puts into the browser's time zone.
-pub fn local_time(wall_ns: i64) -> Markup {
+pub fn local_time(wall_ns: i64) -> Html {
     let exact = chrono::DateTime::from_timestamp_nanos(wall_ns).format("%Y-%m-%dT%H:%M:%SZ").to_string();
     html! { time datetime=(exact) { (time(wall_ns)) } }
 }
 
 /// The filter of a list. As a direct part of `main`, it keeps what is typed while the list is refreshed.
-pub fn search_form(query: Query, hint: &str, choices: &Markup) -> Markup {
+pub fn search_form(query: Query, hint: &str, choices: &Html) -> Html {
     html! {
         form role="search" {
             input type="search" name="q" value=(query.field("q")) placeholder=(hint) aria-label=(hint);
@@ -115,7 +115,7 @@ pub fn class_of(severity: Severity) -> &'static str {
 }
 
 /// A bar that shows how full something is.
-pub fn usage_bar(used: u64, capacity: u64) -> Markup {
+pub fn usage_bar(used: u64, capacity: u64) -> Html {
     let percent = (used as f64 * 100.0 / capacity.max(1) as f64).min(100.0);
     let text = if used > 0 && percent < 1.0 { "< 1 %".into() } else { format!("{percent:.0} %") };
     let class = if percent >= 85.0 { "bar high" } else { "bar" };

@@ -23,7 +23,7 @@ use common_net::Introduction;
 use common_net::http::{Request, Response};
 use frame::Tab;
 use guard::Visitor;
-use maud::Markup;
+use maud::Html;
 use parking_lot::FairMutex;
 use query::Query;
 use source::DataSource;
@@ -125,7 +125,7 @@ impl Dashboard {
             if sees_names { view } else { Arc::new(view.without_names()) }
         };
 
-        let report_page = |body: &dyn Fn(&ClusterReport) -> Markup| {
+        let report_page = |body: &dyn Fn(&ClusterReport) -> Html| {
             page::report_page(&view(), tab, &|found| one_at_a_time(|| body(found)))
         };
         let page = match tab {

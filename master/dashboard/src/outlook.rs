@@ -2,21 +2,21 @@
 
 use super::view::{ClusterReport, Safety};
 use common::wire::health::outlook::{Impact, RepairOutlook};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Maximum number of parts of each kind on the page of the servers.
 const ROWS_PER_KIND_MAX: usize = 50;
 
 /// The worst loss of each kind, for the overview.
-pub fn worst_section(found: &ClusterReport) -> Markup {
+pub fn worst_section(found: &ClusterReport) -> Html {
     section(found, 1, &html! { a href="/servers#what-if" { "All disks, hosts and racks" } })
 }
 
-pub fn full_section(found: &ClusterReport) -> Markup {
+pub fn full_section(found: &ClusterReport) -> Html {
     section(found, ROWS_PER_KIND_MAX, &html! { span.note { "The worst first. Sizes are estimates." } })
 }
 
-fn section(found: &ClusterReport, rows_per_kind: usize, aside: &Markup) -> Markup {
+fn section(found: &ClusterReport, rows_per_kind: usize, aside: &Html) -> Html {
     let kinds = found.impacts.chunk_by(|one, next| one.kind == next.kind);
     html! {
         section #what-if hidden[found.impacts.is_empty()] {
@@ -29,7 +29,7 @@ fn section(found: &ClusterReport, rows_per_kind: usize, aside: &Markup) -> Marku
     }
 }
 
-fn row(impact: &Impact) -> Markup {
+fn row(impact: &Impact) -> Html {
     let effect = if impact.is_harmless() { Safety::Safe } else { Safety::AtRisk };
     let is_repaired = matches!(impact.repair, RepairOutlook::Possible { .. }) && impact.lost == 0;
     let repair = if is_repaired { Safety::Safe } else { Safety::Reduced };

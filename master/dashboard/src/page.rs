@@ -11,11 +11,11 @@ use common::wire::health::Severity;
 use common::wire::space::Accounts;
 use common_pages::text::{age, bytes, counted, number, with_commas};
 use common_pages::with_code_spans;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// A page about the leader's report, or about the lack of a leader. The parts that `content` makes should
 /// always have the same order and number, so that the browser replaces only those that have changed.
-pub fn report_page(view: &View, tab: Tab, content: &dyn Fn(&ClusterReport) -> Markup) -> String {
+pub fn report_page(view: &View, tab: Tab, content: &dyn Fn(&ClusterReport) -> Html) -> String {
     let content = html! {
         @match &view.report {
             Ok(found) => {
@@ -41,7 +41,7 @@ pub fn report_page(view: &View, tab: Tab, content: &dyn Fn(&ClusterReport) -> Ma
     document(&format!("{alarm}{} – Cairn", tab.title()), tab, &content)
 }
 
-pub fn overview(found: &ClusterReport, query: Query) -> Markup {
+pub fn overview(found: &ClusterReport, query: Query) -> Html {
     html! {
         (safety_section(found))
         (tiles(found))
@@ -62,7 +62,7 @@ pub fn overview(found: &ClusterReport, query: Query) -> Markup {
 }
 
 /// The main figures of the cluster.
-fn tiles(found: &ClusterReport) -> Markup {
+fn tiles(found: &ClusterReport) -> Html {
     let masters = found.masters.iter().filter(|(id, _, votes)| !found.state_of_master(*id, *votes).1).count();
     let disks = found.stores.iter().filter(|store| store.up).count();
     let (capacity, used) = found.capacity_and_used();
@@ -100,7 +100,7 @@ fn tiles(found: &ClusterReport) -> Markup {
 }
 
 /// The page while the masters have no leader: nothing is known then, and nothing is called safe.
-fn leaderless_page(unknown: &NoReport) -> Markup {
+fn leaderless_page(unknown: &NoReport) -> Html {
     html! {
         section.at-risk {
             h2 { "Is my data safe?" }
@@ -112,7 +112,7 @@ fn leaderless_page(unknown: &NoReport) -> Markup {
     }
 }
 
-fn safety_section(found: &ClusterReport) -> Markup {
+fn safety_section(found: &ClusterReport) -> Html {
     let chunks = &found.health.chunks;
     let (level, answer) = safety(chunks);
     let critical = found.health.problems.iter().filter(|problem| problem.severity == Severity::Critical);
@@ -144,7 +144,7 @@ fn safety_section(found: &ClusterReport) -> Markup {
 }
 
 /// Chunks by wanted and live replicas.
-fn replica_matrix(chunks: &[(u8, u8, u64)]) -> Markup {
+fn replica_matrix(chunks: &[(u8, u8, u64)]) -> Html {
     let most = chunks.iter().map(|(wanted, live, _)| (*wanted).max(*live)).max().unwrap_or(0);
     let mut rows: Vec<u8> = chunks.iter().map(|(wanted, ..)| *wanted).collect();
     common::cold::sort(&mut rows);
@@ -181,7 +181,7 @@ fn replica_matrix(chunks: &[(u8, u8, u64)]) -> Markup {
 
 /// Erasure-coded bytes, and the chunks that wait for conversion, by reason. Empty if erasure coding is not
 /// used.
-fn erasure_summary(ErasureReport { coded, waiting, .. }: &ErasureReport) -> Markup {
+fn erasure_summary(ErasureReport { coded, waiting, .. }: &ErasureReport) -> Html {
     html! {
         @if coded.chunks > 0 {
             p {
@@ -201,7 +201,7 @@ fn erasure_summary(ErasureReport { coded, waiting, .. }: &ErasureReport) -> Mark
 /// Used space by category, as in `cairn df`.
 fn space_by_category(
     &Accounts { unfinished_puts: unfinished, files, open_deleted: open, trash, snapshots }: &Accounts,
-) -> Markup {
+) -> Html {
     let all = [
         ("Files", files),
         ("Trash", trash),
@@ -212,7 +212,7 @@ fn space_by_category(
     html! { (common_pages::definition_list(&all.map(|(name, size)| (name, bytes(size))))) p.note { "without further replicas" } }
 }
 
-fn space_section(found: &ClusterReport) -> Markup {
+fn space_section(found: &ClusterReport) -> Html {
     let (capacity, used) = found.capacity_and_used();
     let (servers, racks) = found.servers_and_racks();
 
@@ -242,7 +242,7 @@ fn space_section(found: &ClusterReport) -> Markup {
     }
 }
 
-fn repair_section(found: &ClusterReport) -> Markup {
+fn repair_section(found: &ClusterReport) -> Html {
     let (items, count) = &found.repairs;
     let active = items.iter().filter(|item| item.target.is_some()).count() as u64;
     let is_complete = safety(&found.health.chunks).0 == Safety::Safe;

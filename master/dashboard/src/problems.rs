@@ -5,12 +5,12 @@ use super::view::{ClusterReport, title_of};
 use common::wire::health::{Incident, IncidentReport, Problem, Severity};
 use common_pages::text::{age, with_commas};
 use common_pages::with_code_spans;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// A problem is marked as new for this time, in milliseconds.
 const NEW_PROBLEM_MS: u64 = 60_000;
 
-pub fn section(found: &ClusterReport) -> Markup {
+pub fn section(found: &ClusterReport) -> Html {
     let report = IncidentReport { health: found.health.clone(), incidents: found.incidents.clone() };
     // A store that is down or suspected may recover by itself.
     let has_unhealthy_store = found.stores.iter().any(|store| found.state_of(store).1);
@@ -31,11 +31,11 @@ pub fn section(found: &ClusterReport) -> Markup {
 }
 
 /// The section if nothing but this problem is known.
-pub fn sole_section(problem: &Problem) -> Markup {
+pub fn sole_section(problem: &Problem) -> Html {
     html! { section { h2 { "Problems now" } (problem_article(problem)) } }
 }
 
-fn incident_article(report: &IncidentReport, incident: &Incident) -> Markup {
+fn incident_article(report: &IncidentReport, incident: &Incident) -> Html {
     let severity = report.effects_of(incident).map(|problem| problem.severity).max();
     html! {
         article class=(class_of(severity.unwrap_or(Severity::Warning))) {
@@ -50,7 +50,7 @@ fn incident_article(report: &IncidentReport, incident: &Incident) -> Markup {
     }
 }
 
-fn problem_article(problem: &Problem) -> Markup {
+fn problem_article(problem: &Problem) -> Html {
     html! {
         article class=(class_of(problem.severity)) {
             h3 { (title_of(&problem.code)) }
@@ -66,7 +66,7 @@ fn code_and_age(problem: &Problem) -> String {
     format!("{} {} for {}{new}", problem.severity.text(), problem.code, age(problem.ms))
 }
 
-fn affected(problem: &Problem) -> Markup {
+fn affected(problem: &Problem) -> Html {
     let more = problem.count.saturating_sub(problem.items.len() as u64);
     html! {
         @if problem.items.is_empty() { p { "Affected: " (with_commas(problem.count)) } }

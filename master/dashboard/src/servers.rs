@@ -13,7 +13,7 @@ use common::{ServerId, StoreId};
 use common_pages::chart::Line;
 use common_pages::definition_list;
 use common_pages::text::{age, bytes, counted, duration, number, with_commas};
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,24 +83,24 @@ fn address_of(server: ServerId) -> String {
     format!("/server?id={}", server.0)
 }
 
-pub fn server_link(server: ServerId) -> Markup {
+pub fn server_link(server: ServerId) -> Html {
     html! { a href=(address_of(server)) { (server.to_string()) } }
 }
 
-fn space_of(stores: &[&StoreInfo]) -> Markup {
+fn space_of(stores: &[&StoreInfo]) -> Html {
     let used = stores.iter().map(|store| store.used).fold(0, u64::saturating_add);
     let capacity = stores.iter().map(|store| store.capacity).fold(0, u64::saturating_add);
     html! { (usage_bar(used, capacity)) " " span.note.fill { "of " (bytes(capacity)) } }
 }
 
-fn load_cells(load: Option<Load>) -> Markup {
+fn load_cells(load: Option<Load>) -> Html {
     let texts =
         load.map(|load| [number(load.operations()), number(load.bytes() / 1e6), duration(load.p99_us())]);
     let texts = texts.unwrap_or_else(|| ["–"; 3].map(String::from));
     html! { @for (title, text) in LOAD_COLUMNS.iter().zip(texts) { td.number data-label=(title) { (text) } } }
 }
 
-pub fn servers_section(found: &ClusterReport) -> Markup {
+pub fn servers_section(found: &ClusterReport) -> Html {
     let servers = servers_of(found);
     html! {
         section {
@@ -120,7 +120,7 @@ pub fn servers_section(found: &ClusterReport) -> Markup {
 }
 
 /// The space of each label. Empty if no store has one.
-fn tiers(found: &ClusterReport) -> Markup {
+fn tiers(found: &ClusterReport) -> Html {
     let mut tiers = BTreeMap::<Option<&str>, Vec<&StoreInfo>>::new();
     for store in &found.stores {
         tiers.entry(found.labels.get(&store.store).map(String::as_str)).or_default().push(store);
@@ -139,7 +139,7 @@ fn tiers(found: &ClusterReport) -> Markup {
     }
 }
 
-fn servers_table(found: &ClusterReport, servers: &[Server], rows_max: usize) -> Markup {
+fn servers_table(found: &ClusterReport, servers: &[Server], rows_max: usize) -> Html {
     let loads = found.loads();
     html! {
         table.servers.chunkservers {
@@ -171,12 +171,12 @@ fn servers_table(found: &ClusterReport, servers: &[Server], rows_max: usize) -> 
     }
 }
 
-pub fn servers_page(found: &ClusterReport, query: Query) -> Markup {
+pub fn servers_page(found: &ClusterReport, query: Query) -> Html {
     let mut servers = servers_of(found);
     servers.retain(|server| query.finds(&server.keywords()));
     html! {
         (masters_section(found))
-        (search_form(query, "Server, host, rack, label or state", &Markup::default()))
+        (search_form(query, "Server, host, rack, label or state", &Html::default()))
         section {
             h2 { (counted(servers.len() as u64, "chunkserver", "chunkservers")) }
             (servers_table(found, &servers, SERVER_ROWS_MAX))
@@ -186,7 +186,7 @@ pub fn servers_page(found: &ClusterReport, query: Query) -> Markup {
     }
 }
 
-fn masters_section(found: &ClusterReport) -> Markup {
+fn masters_section(found: &ClusterReport) -> Html {
     html! {
         section {
             h2 { "Masters" }
@@ -210,7 +210,7 @@ pub fn server_page(
     found: &ClusterReport,
     id: ServerId,
     histories: &Result<Vec<StoreHistory>, String>,
-) -> Markup {
+) -> Html {
     let Some(server) = servers_of(found).into_iter().find(|server| server.id == id) else {
         return html! { section { p { "The cluster has no such chunkserver. " a href="/servers" { "All servers" } } } };
     };
@@ -249,7 +249,7 @@ pub fn server_page(
     }
 }
 
-fn disks_table(found: &ClusterReport, server: &Server) -> Markup {
+fn disks_table(found: &ClusterReport, server: &Server) -> Html {
     const DISK_COLUMNS: [&str; 3] = ["Disk waits", "Bad reads", "Scrubbed"];
     let loads = found.loads();
     let texts_of = |last: &StoreFigures| {
@@ -307,7 +307,7 @@ fn loads_by_age(history: &StoreHistory) -> Vec<(u32, Load)> {
     loads.collect()
 }
 
-fn disk_charts(timeline: &Timeline, histories: &[StoreHistory]) -> Markup {
+fn disk_charts(timeline: &Timeline, histories: &[StoreHistory]) -> Html {
     let lines = |value: fn(&Load) -> Option<f64>| -> Vec<Line> {
         let line = |history: &StoreHistory| {
             Period::HOUR.line(&history.store.to_string(), loads_by_age(history).as_slice(), value)

@@ -7,12 +7,12 @@ use super::view::TenantsView;
 use common::wire::client_master::snapshots::MirrorStatus;
 use common::wire::client_master::{QuotaItem, SnapshotInfo, Usage};
 use common_pages::text::{age, bytes, name, with_commas};
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::cmp::Reverse;
 
 const LIST_ROWS_MAX: usize = 100;
 
-pub fn tenants_page(view: &TenantsView, query: Query) -> Markup {
+pub fn tenants_page(view: &TenantsView, query: Query) -> Html {
     let quotas = view.quotas.as_ref().map(|all| {
         let mut found: Vec<&QuotaItem> = all.iter().filter(|quota| query.finds(&name(&quota.path))).collect();
         common::cold::sort_by_key(&mut found, |quota| Reverse(per_mille_used(&quota.usage)));
@@ -35,7 +35,7 @@ pub fn tenants_page(view: &TenantsView, query: Query) -> Markup {
         ("Snapshots, the latest first", snapshots),
     ];
     html! {
-        (search_form(query, "Directory or snapshot", &Markup::default()))
+        (search_form(query, "Directory or snapshot", &Html::default()))
         @for (title, list) in lists {
             section {
                 h2 { (title) }
@@ -56,7 +56,7 @@ fn per_mille_used(usage: &Usage) -> u128 {
     share(usage.bytes, usage.quota.bytes).max(share(usage.entries, usage.quota.entries))
 }
 
-fn table<T>(titles: &[&str], rows: &[&T], cells: fn(&T) -> Markup) -> Markup {
+fn table<T>(titles: &[&str], rows: &[&T], cells: fn(&T) -> Html) -> Html {
     html! {
         @if rows.is_empty() { p { "None." } }
         @else {
@@ -71,7 +71,7 @@ fn table<T>(titles: &[&str], rows: &[&T], cells: fn(&T) -> Markup) -> Markup {
     }
 }
 
-fn quota_cells(quota: &QuotaItem) -> Markup {
+fn quota_cells(quota: &QuotaItem) -> Html {
     let usage = &quota.usage;
     html! {
         td.store.item { (path_link(&quota.path)) }
@@ -80,14 +80,14 @@ fn quota_cells(quota: &QuotaItem) -> Markup {
     }
 }
 
-fn against_limit(used: u64, limit: Option<u64>, show: fn(u64) -> String) -> Markup {
+fn against_limit(used: u64, limit: Option<u64>, show: fn(u64) -> String) -> Html {
     match limit {
         Some(max) => html! { (usage_bar(used, max)) " " span.note { (show(used)) " of " (show(max)) } },
         None => html! { (show(used)) " " span.note { "without a limit" } },
     }
 }
 
-fn snapshot_cells(snapshot: &SnapshotInfo) -> Markup {
+fn snapshot_cells(snapshot: &SnapshotInfo) -> Html {
     html! {
         td.store.item { (path_link(&snapshot.path)) }
         td.item data-label="Name" { (name(&snapshot.name)) }
@@ -96,7 +96,7 @@ fn snapshot_cells(snapshot: &SnapshotInfo) -> Markup {
     }
 }
 
-fn mirror_cells(status: &MirrorStatus) -> Markup {
+fn mirror_cells(status: &MirrorStatus) -> Html {
     html! {
         td.store.item { (path_link(&status.path)) }
         td data-label="Role" { (status.mirror.role.name()) }

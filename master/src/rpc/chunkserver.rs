@@ -1,5 +1,7 @@
 //! Requests of chunkservers: leases, reports, and requests of primaries.
 
+#![expect(clippy::result_large_err, reason = "both sides of a `StoreResult` are the same reply")]
+
 use super::authorizer::Authorizer;
 use super::capabilities::access_list_for;
 use super::denied::Denied;

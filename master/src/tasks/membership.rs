@@ -141,7 +141,7 @@ async fn find_full_disks(master: &Master, others: impl Iterator<Item = (u64, Con
         let answer = conn.call::<_, MasterReply>(&MasterRequest::HasSpace, 0, vec![], POLL_INTERVAL).await;
         matches!(answer, Ok((MasterReply::Refused { code: Code::MasterFull, .. }, _))).then_some(id)
     });
-    let own = Some(master.id).filter(|_| master.disk_space.is_low());
+    let own = master.disk_space.is_low().then_some(master.id);
     let full = join_all(requests).await.into_iter().flatten().chain(own).collect();
     let needed = master.leader.members().map(|members| members.lacking_space(&full)).unwrap_or_default();
     master.leader.observations.on_full_disks(full, needed);

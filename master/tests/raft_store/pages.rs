@@ -114,7 +114,7 @@ impl Master {
 
 fn encoded(state: &Metadata) -> Vec<Vec<u8>> {
     let mut parts = vec![];
-    let Ok::<_, std::convert::Infallible>(()) = state.encode(|part| {
+    let Ok::<_, !>(()) = state.encode(|part| {
         parts.push(part);
         Ok(())
     });

@@ -137,7 +137,8 @@ impl Admission {
         repeat: ReplayPolicy,
         timing: RequestTimer,
     ) -> Result<RequestTicket, RequestTicket> {
-        let in_progress = Some(self.pass_gate()).filter(|_| repeat != ReplayPolicy::SafeUndrained);
+        let passed = self.pass_gate();
+        let in_progress = (repeat != ReplayPolicy::SafeUndrained).then_some(passed);
         let ticket = |started| RequestTicket { _timing: timing, _started: started, in_progress };
         if is_resent && repeat != ReplayPolicy::Always {
             let started = self.started_requests.lock().remove(&request);

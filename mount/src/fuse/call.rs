@@ -16,8 +16,8 @@ use crate::view::replies::EntryRequest;
 use client::{Owner, begin, for_user};
 use common::FileId;
 use fuser::{
-    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock,
-    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
+    ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
+    ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
 };
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -33,7 +33,7 @@ macro_rules! replies {
 }
 
 replies!(ReplyAttr ReplyCreate ReplyData ReplyDirectory ReplyDirectoryPlus ReplyEmpty ReplyEntry ReplyLock ReplyLseek);
-replies!(ReplyOpen ReplyStatfs ReplyWrite ReplyXattr);
+replies!(ReplyCopyFileRange ReplyOpen ReplyStatfs ReplyWrite ReplyXattr);
 
 /// A request of the kernel that is not answered yet.
 pub struct FuseCall<'a> {

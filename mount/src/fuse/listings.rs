@@ -56,7 +56,7 @@ pub fn readdirplus(
     let call = call.on(id);
     let listing = call.mount.directories().get(fh, id);
     for (next, ino, name) in call.mount.view().dot_entries(id, offset) {
-        if reply.add(ino, next, name, &Duration::ZERO, &dot_attr(ino), Generation(0)) {
+        if reply.add(next, name, &Duration::ZERO, &dot_attr(ino), Generation(0)) {
             return reply.ok();
         }
     }

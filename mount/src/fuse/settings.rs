@@ -54,6 +54,9 @@ impl FuseSettings {
             let _ = config.add_capabilities(flag);
         }
 
+        // This changes the layout of a request, so a worker of an earlier build could not take the mount over.
+        config.remove_capabilities(InitFlags::FUSE_SETXATTR_EXT);
+
         self.direct_io_invalidates = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
         if !self.refuses_nfs() {
             let _ = config.add_capabilities(InitFlags::FUSE_EXPORT_SUPPORT);

@@ -91,17 +91,6 @@ pub fn file_type(kind: FileKind) -> FileType {
     }
 }
 
-pub fn kind_of(mode: u32) -> Option<FileKind> {
-    match mode & libc::S_IFMT {
-        libc::S_IFREG | 0 => Some(FileKind::File),
-        libc::S_IFIFO => Some(FileKind::Fifo),
-        libc::S_IFSOCK => Some(FileKind::Socket),
-        libc::S_IFCHR => Some(FileKind::CharacterDevice),
-        libc::S_IFBLK => Some(FileKind::BlockDevice),
-        _ => None,
-    }
-}
-
 /// Nanoseconds since 1970 as a time.
 pub fn time_of_nanos(ns: i64) -> SystemTime {
     let span = Duration::from_nanos(ns.unsigned_abs());
@@ -153,9 +142,8 @@ pub fn dot_attr(ino: INodeNo) -> FileAttr {
     }
 }
 
-/// The attributes of an entry in a listing that the kernel must not cache. `fuser` cannot leave attributes
-/// out without also leaving out the inode number. So these have an impossible length: the kernel lists the
-/// entry, rejects its attributes, and forgets the inode once.
+/// The attributes of an entry in a listing that the kernel must not cache. They have an impossible
+/// length: the kernel lists the entry, rejects its attributes, and forgets the inode once.
 pub fn rejected_attr(attr: &Attr) -> FileAttr {
     FileAttr { size: u64::MAX, ..file_attr(attr) }
 }

@@ -341,7 +341,7 @@ impl KernelView {
 
             let name = OsStr::from_bytes(&place.name);
             let generation = self.generations.of(attr.ino);
-            if reply.add_with_ttls(attr.ino, next + 2, name, &ttls.attr, &ttls.name, &attr, generation) {
+            if reply.add_with_ttls(next + 2, name, &ttls.attr, &ttls.name, &attr, generation) {
                 self.inodes.forget(id, 1);
                 break;
             }

@@ -52,10 +52,7 @@ impl Filesystem for InitNegotiator {
 pub fn session_config(options: &Options) -> Config {
     let mut config = Config::default();
     config.mount_options = vec![MountOption::FSName(options.source.clone()), MountOption::DefaultPermissions];
-    if kernel::supports_subtype_option() {
-        // `fuser` passes `MountOption::Subtype` to `fusermount3` only.
-        config.mount_options.push(MountOption::CUSTOM("subtype=cairn".into()));
-    }
+    config.mount_options.push(MountOption::Subtype("cairn".into()));
     config.mount_options.extend(options.mount_options.iter().cloned());
     config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
     config.n_threads = Some(options.threads);

@@ -99,7 +99,9 @@ fn acceptor(
     let chain = chain.ok_or_else(|| format!("{chain_file} has no certificate in PEM"))?;
     let key = PrivateKeyDer::from_pem_slice(key)
         .map_err(|_| format!("{key_file} has no private key in PEM without a password"))?;
-    let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
         .map_err(|error| {

@@ -20,7 +20,6 @@ use hyper::Method;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use multer::{Field, Multipart};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::pin::pin;
 
 /// Maximum size of the fields before the file. The same limit applies to the fields after it.
@@ -109,7 +108,7 @@ impl Fields {
 struct ParserFeeder<'a> {
     body: BoxStream<'a, Result<Bytes>>,
     buffered: Bytes,
-    to_parser: UnboundedSender<std::result::Result<Bytes, Infallible>>,
+    to_parser: UnboundedSender<std::result::Result<Bytes, !>>,
     bytes_allowed: usize,
 }
 

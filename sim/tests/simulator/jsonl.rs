@@ -11,14 +11,9 @@ use std::time::{Duration, Instant};
 
 /// The `cairn` program, which must have been built before.
 fn cairn() -> std::path::PathBuf {
-    let mut path = std::env::current_exe().expect("a test has a path");
-    path.pop();
-    if path.ends_with("deps") {
-        path.pop();
-    }
-    let path = path.join("cairn");
-    assert!(path.exists(), "build the workspace first: cargo build");
-    path
+    let test = std::env::current_exe().expect("a test has a path");
+    let program = test.ancestors().map(|dir| dir.join("cairn")).find(|path| path.is_file());
+    program.expect("build the workspace first: cargo build")
 }
 
 fn sample(input: &str) -> Vec<Value> {

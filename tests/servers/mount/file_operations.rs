@@ -539,7 +539,7 @@ fn a_reader_sees_everything_that_was_written_before() {
             known = told.try_iter().last().unwrap_or(written);
             file.read_to_end(&mut bytes).unwrap();
             assert!(bytes.len() as u64 >= known * 8, "{} bytes of {known} numbers", bytes.len());
-            let numbers = bytes.chunks_exact(8).map(|n| u64::from_le_bytes(n.try_into().unwrap()));
+            let numbers = bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes);
             assert!(
                 numbers.enumerate().all(|(i, n)| i as u64 + 1 == n),
                 "the data differs from what was written"
@@ -581,7 +581,7 @@ fn records_that_two_machines_append_stay_whole() {
     let found = fs::read(m.at("log")).unwrap();
     assert_eq!(found.len(), 70 + 2 * records * RECORD);
     let mut next = [1, 101];
-    for record in found[70..].chunks_exact(RECORD) {
+    for record in found[70..].as_chunks::<RECORD>().0 {
         let mark = record[0];
         assert!(record.iter().all(|byte| *byte == mark), "a record of {mark} has bytes of another");
         let of = &mut next[usize::from(mark > 100)];

@@ -227,7 +227,7 @@ fn damage(pid: u32, number: u64) {
             let len = part.len().min((end - at) as usize);
             // Some ranges belong to devices, or have been freed since.
             let Ok(len @ 1..) = memory.read_at(&mut part[..len], at) else { break };
-            let words = part[..len].chunks_exact(8).enumerate();
+            let words = part[..len].as_chunks::<8>().0.iter().enumerate();
             for (n, _) in words.filter(|(_, word)| **word == number.to_ne_bytes()) {
                 memory.write_all_at(&(number ^ 4).to_ne_bytes(), at + 8 * n as u64).unwrap();
             }

@@ -320,7 +320,7 @@ impl Page {
         if pair.iter().all(|b| *b == 0) {
             return Some(Page::empty(number));
         }
-        let good = pair.chunks_exact(BLOCK_BYTES).filter_map(Page::decode);
+        let good = pair.as_chunks::<BLOCK_BYTES>().0.iter().filter_map(|copy| Page::decode(copy));
         good.filter(|p| p.number == number).max_by_key(|p| p.version)
     }
 
@@ -349,7 +349,7 @@ impl Page {
         Some(Page {
             version: u64::from_le_bytes(content[..8].try_into().expect("8 bytes")),
             number: word(&content[8..12]),
-            crcs: content[12..].chunks_exact(4).map(word).collect(),
+            crcs: content[12..].as_chunks().0.iter().copied().map(u32::from_le_bytes).collect(),
         })
     }
 }

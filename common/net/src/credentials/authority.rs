@@ -139,6 +139,7 @@ mod tests {
         let accepts = |who, by: &Authority, year: u64, usage| {
             let certificate = CertificateDer::from(authority.sign(cluster, who, &key));
             let time = UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 31_556_952));
+            #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
             let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
             EndEntityCert::try_from(&certificate)
                 .unwrap()

@@ -343,6 +343,7 @@ pub(crate) const SERVER_PROTOCOL: &[u8] = b"cairn-server";
 /// The `ring` crypto provider, restricted to its fastest cipher and key exchange. It is not installed as the
 /// process's default, since a program that uses the client library may have its own.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     Arc::new(CryptoProvider {
         cipher_suites: vec![provider::cipher_suite::TLS13_AES_128_GCM_SHA256],
         kx_groups: vec![provider::kx_group::X25519],

@@ -163,6 +163,7 @@ fn with_short_lived_keys(authority: &Authority, who: Principal) -> Arc<Credentia
         ..*usual
     }));
     let cipher_suites = vec![SupportedCipherSuite::Tls13(suite)];
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     let provider = Arc::new(CryptoProvider { cipher_suites, ..ring::default_provider() });
     let (file, _) = authority.credential(CLUSTER, &[], who);
     Credential::with_provider(&file, &provider).unwrap().unwrap()

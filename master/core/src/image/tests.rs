@@ -14,7 +14,6 @@ use common::wire::client_master::Policy;
 use common::wire::objects::UPLOADS;
 use common::wire::to_vec;
 use common::{ChunkHandle, ClientId, ClusterId, FileId, LockRange, LockRanges, Lockable};
-use std::convert::Infallible;
 use std::sync::Arc;
 
 /// The number of adjacent rows of each kind.
@@ -22,7 +21,7 @@ const ROWS: u64 = 64;
 
 fn encoded(state: &Metadata) -> Vec<Vec<u8>> {
     let mut parts = vec![];
-    let Ok::<_, Infallible>(()) = state.encode(|part| {
+    let Ok::<_, !>(()) = state.encode(|part| {
         parts.push(part);
         Ok(())
     });

@@ -71,7 +71,7 @@ impl<'s> Lookup<'s> {
                 {
                     let known = file.parts().last().map_or(0, |p| p.length);
                     attr.length = attr.length - known + chunk.length;
-                    attr.open = Some(handle).filter(|_| !chunk.sealed);
+                    attr.open = (!chunk.sealed).then_some(handle);
                 }
             }
             Body::Directory { entries, directories } => {

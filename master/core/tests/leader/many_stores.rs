@@ -24,7 +24,7 @@ fn heartbeat(cluster: &Cluster, store: StoreId, table: Option<TableCursor>) -> H
 /// The state of a master that has just read its Raft snapshot.
 fn restarted(state: &Metadata) -> Metadata {
     let mut parts = vec![];
-    let Ok::<_, std::convert::Infallible>(()) = state.encode(|part| {
+    let Ok::<_, !>(()) = state.encode(|part| {
         parts.push(part);
         Ok(())
     });

@@ -130,7 +130,7 @@ impl Driver {
 /// The encoded parts of a state.
 pub fn image(state: &Metadata) -> Vec<Vec<u8>> {
     let mut parts = vec![];
-    let Ok::<_, std::convert::Infallible>(()) = state.encode(|part| {
+    let Ok::<_, !>(()) = state.encode(|part| {
         parts.push(part);
         Ok(())
     });
@@ -140,7 +140,7 @@ pub fn image(state: &Metadata) -> Vec<Vec<u8>> {
 /// The state with which a master would start from a Raft snapshot in pages.
 pub fn reload_from_pages(state: &Metadata) -> Metadata {
     let mut unpaged = vec![];
-    let Ok::<_, std::convert::Infallible>(()) = state.encode_unpaged(|part| {
+    let Ok::<_, !>(()) = state.encode_unpaged(|part| {
         unpaged.push(part);
         Ok(())
     });

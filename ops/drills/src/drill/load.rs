@@ -503,7 +503,7 @@ async fn read_back(client: &Client, plan: &LoadPlan, acked: &[AckedOp]) -> anyho
     let mut found: BTreeMap<(u64, u64), u64> = BTreeMap::new();
     for start in (0..log.len()).step_by(READ_FILE_BYTES) {
         let bytes = log.read_at(start, READ_FILE_BYTES as u64).await?;
-        for (at, bytes) in (start..).step_by(RECORD_BYTES).zip(bytes.chunks_exact(RECORD_BYTES)) {
+        for (at, bytes) in (start..).step_by(RECORD_BYTES).zip(bytes.as_chunks::<RECORD_BYTES>().0) {
             let key = key_of(bytes).with_context(|| format!("the record at {at} of the log is corrupt"))?;
             ensure!(found.insert(key, at).is_none(), "record {key:?} is in the log twice");
         }

@@ -14,7 +14,6 @@ use ops::cluster::{Cluster, Spec};
 use rand::RngExt;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
@@ -122,11 +121,7 @@ async fn run_round(
 }
 
 /// Renames random files of a directory, one after another.
-async fn rename_files(
-    client: &Client,
-    number: usize,
-    directory: &RefCell<Directory>,
-) -> anyhow::Result<Infallible> {
+async fn rename_files(client: &Client, number: usize, directory: &RefCell<Directory>) -> anyhow::Result<!> {
     loop {
         let file = rand::rng().random_range(0..FILES_PER_DIRECTORY);
         let renames = directory.borrow().renames[file];
@@ -138,7 +133,7 @@ async fn rename_files(
     }
 }
 
-async fn fill_log(client: &Client) -> anyhow::Result<Infallible> {
+async fn fill_log(client: &Client) -> anyhow::Result<!> {
     loop {
         client.set_xattr(b"/".to_vec(), b"user.filler", Some(&[0; FILLER_BYTES]), None).await?;
     }

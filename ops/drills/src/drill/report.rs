@@ -11,7 +11,7 @@ use common_pages::chart::{Chart, Line, Mark};
 use common_pages::definition_list;
 use common_pages::text::{counted, time};
 use common_pages::units::format_time;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::time::Duration;
 use story::{Story, TimelineRow};
 
@@ -37,7 +37,7 @@ pub fn report(outcomes: &[Outcome]) -> String {
     common_pages::report(&title, &html! { @for outcome in outcomes { (drill_section(outcome)) } })
 }
 
-fn drill_section(outcome: &Outcome) -> Markup {
+fn drill_section(outcome: &Outcome) -> Html {
     let story = story_of(outcome);
     let checks = [outcome.counter_lines(), outcome.notes.clone()].concat();
     let timeline = &outcome.timeline;
@@ -111,7 +111,7 @@ pub(crate) fn tick_label(at: Duration, end: Duration) -> String {
     }
 }
 
-fn rows_table(rows: &[TimelineRow]) -> Markup {
+fn rows_table(rows: &[TimelineRow]) -> Html {
     html! {
         table.story {
             @for TimelineRow { from, kind, text, .. } in rows.iter().take(ROWS_MAX) {
@@ -229,7 +229,7 @@ fn chart(outcome: &Outcome, story: &Story) -> Chart {
     }
 }
 
-fn waits_section(outcome: &Outcome) -> Markup {
+fn waits_section(outcome: &Outcome) -> Html {
     html! {
         section {
             h2 { "Longest wait of an operation" }

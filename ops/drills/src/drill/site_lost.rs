@@ -8,7 +8,6 @@ use crate::timeline::{self, MarkKind, Operation};
 use anyhow::{Context, Result, bail, ensure};
 use client::Client;
 use ops::cluster::{Cluster, KilledOnDrop, Spec};
-use std::convert::Infallible;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -33,7 +32,7 @@ async fn take_step(client: &Client, dir: &str, step: usize) -> Result<()> {
 }
 
 /// Takes steps, and notes when each was acknowledged.
-async fn load(client: &Client, dir: &str, acknowledged: &mut Vec<Instant>) -> Result<Infallible> {
+async fn load(client: &Client, dir: &str, acknowledged: &mut Vec<Instant>) -> Result<!> {
     loop {
         take_step(client, dir, acknowledged.len()).await?;
         acknowledged.push(Instant::now());

@@ -31,7 +31,7 @@ async fn append(config: Config, me: u64, left: Arc<AtomicU64>) -> anyhow::Result
     let mut appender = client.appender(LOG_PATH).await?;
     let mut offsets = vec![];
     let mut longest = Duration::ZERO;
-    while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
+    while left.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
         let operation = Operation::begin("appends");
         let offset = appender.append(&record_of(me, offsets.len() as u64, RECORD_BYTES)).await;
         offsets.push(offset.context("a client saw an error: append")?);

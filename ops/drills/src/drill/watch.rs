@@ -15,7 +15,6 @@ use ops::scratch::ScratchDir;
 use ops::shutdown::shutdown_signal;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::signal::unix::SignalKind;
@@ -163,7 +162,7 @@ impl WatchDrill<'_> {
         Ok(outcome.finish(verified, &format!("; the files are left in {place}")))
     }
 
-    async fn report_pauses(&self) -> Infallible {
+    async fn report_pauses(&self) -> ! {
         let mut reported_until = Duration::ZERO;
         let mut is_paused = false;
         let mut short_pauses: u32 = 0;
@@ -196,7 +195,7 @@ impl WatchDrill<'_> {
         }
     }
 
-    async fn report_standstills(&self) -> Infallible {
+    async fn report_standstills(&self) -> ! {
         let mut index = 0;
         let mut next_report = Duration::ZERO;
         loop {
@@ -312,7 +311,7 @@ impl Shifts<'_> {
         }
     }
 
-    async fn keep_report(&self) -> Infallible {
+    async fn keep_report(&self) -> ! {
         loop {
             if let Some(path) = self.drill.report {
                 let page = report(&[self.tally.borrow().outcome(self.client).so_far(None)]);
@@ -324,7 +323,7 @@ impl Shifts<'_> {
         }
     }
 
-    async fn follow_events(&self, query: &mut EventQuery) -> Infallible {
+    async fn follow_events(&self, query: &mut EventQuery) -> ! {
         loop {
             tokio::time::sleep(EVENT_POLL_INTERVAL).await;
             self.report_events(query).await;

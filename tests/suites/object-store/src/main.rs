@@ -16,6 +16,7 @@ macro_rules! run {
 
 #[tokio::main]
 async fn main() -> object_store::Result<()> {
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     rustls::crypto::ring::default_provider().install_default().expect("it is the first one");
     let signed = AmazonS3Builder::from_env()
         .with_allow_http(true)

@@ -306,11 +306,11 @@ impl ObjectOps<'_> {
         let there = depth.min(place.inodes.len() - 1);
         let uploads_at = place.names.iter().position(|name| is_uploads(name));
         let mut parent = place.inodes[there];
-        for at in there..depth {
+        for (at, name) in place.names[..depth].iter().enumerate().skip(there) {
             let is_upload = bucket.is_in_uploads || uploads_at.is_some_and(|uploads_at| uploads_at <= at);
             let mode = if is_upload { UPLOAD_MODE } else { DIRECTORY_MODE };
             let id = self.namespace.new_inode(Inode::directory(mode, now));
-            self.link_new_inode(id, parent, place.names[at], mode, now);
+            self.link_new_inode(id, parent, name, mode, now);
             parent = id;
         }
         parent

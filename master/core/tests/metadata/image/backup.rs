@@ -39,7 +39,7 @@ fn a_backup_decodes_to_the_same_state_or_is_refused() {
         build: "0.1.0".into(),
     };
     let mut good = vec![];
-    let Ok::<_, std::convert::Infallible>(()) = description.encode(&d.state, |bytes| {
+    let Ok::<_, !>(()) = description.encode(&d.state, |bytes| {
         good.extend_from_slice(bytes);
         Ok(())
     });

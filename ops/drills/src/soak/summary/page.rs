@@ -5,10 +5,10 @@ use crate::drill::report::tick_label;
 use crate::soak::action::Action;
 use common_pages::chart::{Chart, Line, Mark};
 use common_pages::text::with_commas;
-use maud::{Markup, Render, html};
+use maud::{Html, Output, ToHtml, html};
 
-impl Render for Summary {
-    fn render(&self) -> Markup {
+impl ToHtml for Summary {
+    fn append_html_to(&self, output: &mut Output) {
         let memory = |gauge| if let Gauge::Memory(group) = gauge { Some(group) } else { None };
         let descriptors = |gauge| if let Gauge::Descriptors(group) = gauge { Some(group) } else { None };
         let space = |gauge| match gauge {
@@ -16,7 +16,7 @@ impl Render for Summary {
             Gauge::Capacity => Some("capacity"),
             _ => None,
         };
-        html! {
+        output.push(html! {
             @if !self.findings.is_empty() {
                 section {
                     h2 { "Findings" }
@@ -45,7 +45,7 @@ impl Render for Summary {
                 }
             }
             section { h2 { "How often two steps have overlapped" } (self.pairs_table()) }
-        }
+        });
     }
 }
 
@@ -72,7 +72,7 @@ impl Summary {
         }
     }
 
-    fn steps_table(&self) -> Markup {
+    fn steps_table(&self) -> Html {
         html! {
             div.pairs { table.files {
                 thead { tr { th { "Step" } th { "What happens" } th.number { "Done" } th.number { "Declined" } th.number { "Skipped" } } }
@@ -87,7 +87,7 @@ impl Summary {
         }
     }
 
-    fn pairs_table(&self) -> Markup {
+    fn pairs_table(&self) -> Html {
         html! {
             div.pairs { table.matrix {
                 @for (row, action) in Action::ALL.iter().enumerate() {
