@@ -230,9 +230,14 @@ fn a_worker_that_is_killed_while_it_drops_pages_is_replaced() {
     }
     let m = small_cluster(&["--no-local-reads"]);
     let worker = worker_of(&m.process);
+    // Some recent kernels let a signal end that wait. With the others, the next worker has to serve beside the dead one.
+    let is_killable = fs::read_to_string("/proc/kallsyms")
+        .is_ok_and(|symbols| symbols.contains("invalidate_inode_pages2_range_killable"));
     let crashes = |worker| {
         crash(&m.process);
-        assert_eq!(state(&format!("/proc/{worker}")), Some('Z'), "the worker cannot end yet");
+        if !is_killable {
+            assert_eq!(state(&format!("/proc/{worker}")), Some('Z'), "the worker cannot end yet");
+        }
     };
     assert_eq!(while_a_page_is_dropped(&m, crashes), [true; 2]);
     until("the dead worker stays", || state(&format!("/proc/{worker}")).is_none());
