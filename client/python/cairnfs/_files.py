@@ -13,13 +13,14 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
+from fsspec.core import OpenFiles
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
 from cairnfs._native import Cluster, Reader
 
 _CALLS_EXIT_WITH_EXCEPTION = dis.opmap.get("WITH_EXCEPT_START")
 # Wrappers whose `__exit__` closes the file directly, and not by their own `close`.
-_DIRECT_WRAPPERS = (contextlib.closing, codecs.StreamWriter, codecs.StreamReaderWriter)
+_DIRECT_WRAPPERS = (contextlib.closing, codecs.StreamWriter, codecs.StreamReaderWriter, OpenFiles)
 
 
 def _is_closed_by_failing_with(frame: FrameType | None, handled_at_open: BaseException | None) -> bool:
@@ -37,10 +38,19 @@ def _is_closed_by_failing_with(frame: FrameType | None, handled_at_open: BaseExc
         if frame.f_code.co_name == "__exit__":
             is_new = sys.exc_info()[1] is not handled_at_open
             return is_new and called is not None and _has_passed_exception(frame, called)
-        if frame.f_code.co_name not in ("close", "__del__", "<lambda>"):
+        if frame.f_code.co_name not in ("close", "close_one", "__del__", "<lambda>"):
             return False
-        called, frame = frame, frame.f_back
+        called, frame = frame, _caller_of(frame)
     return False
+
+
+def _caller_of(frame: FrameType) -> FrameType | None:
+    """Skips an `ExitStack` by which fsspec closes its files, since that stack never gets the exception."""
+    caller = frame.f_back
+    while caller is not None and caller.f_globals.get("__name__") == "contextlib":
+        caller = caller.f_back
+    is_fsspec = caller is not None and caller.f_globals.get("__name__") == "fsspec.core"
+    return caller if is_fsspec else frame.f_back
 
 
 def _has_passed_exception(frame: FrameType, called: FrameType) -> bool:

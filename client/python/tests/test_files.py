@@ -52,6 +52,22 @@ def test_a_failed_with_block_changes_nothing(fs, top, opener, data):
     assert fs.cat(f"{top}/*") == {f"{top}/old": b"old"}
 
 
+@pytest.mark.parametrize(("mode", "data"), [("wb", b"new"), ("w", "new")])
+def test_a_with_block_stores_several_files_unless_it_fails(fs, top, mode, data):
+    def write(names, fails):
+        with fsspec.open_files([f"cairn://{top}/{name}" for name in names], mode) as files:
+            for file in files:
+                file.write(data)
+            if fails:
+                raise KeyError
+
+    fs.pipe(f"{top}/old", b"old")
+    with pytest.raises(KeyError):
+        write(["old", "new"], fails=True)
+    write(["a", "b"], fails=False)
+    assert fs.cat(f"{top}/*") == {f"{top}/old": b"old", f"{top}/a": b"new", f"{top}/b": b"new"}
+
+
 def test_an_exception_elsewhere_discards_nothing(fs, top):
     class Reporter:
         def __enter__(self):
