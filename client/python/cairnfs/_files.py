@@ -13,14 +13,14 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
-from fsspec.core import OpenFiles
+from fsspec.core import OpenFile, OpenFiles
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
 from cairnfs._native import Cluster, Reader
 
 _CALLS_EXIT_WITH_EXCEPTION = dis.opmap.get("WITH_EXCEPT_START")
 # Wrappers whose `__exit__` closes the file directly, and not by their own `close`.
-_DIRECT_WRAPPERS = (contextlib.closing, codecs.StreamWriter, codecs.StreamReaderWriter, OpenFiles)
+_DIRECT_WRAPPERS = (contextlib.closing, codecs.StreamWriter, codecs.StreamReaderWriter, OpenFile, OpenFiles)
 
 
 def _is_closed_by_failing_with(frame: FrameType | None, handled_at_open: BaseException | None) -> bool:
@@ -38,7 +38,7 @@ def _is_closed_by_failing_with(frame: FrameType | None, handled_at_open: BaseExc
         if frame.f_code.co_name == "__exit__":
             is_new = sys.exc_info()[1] is not handled_at_open
             return is_new and called is not None and _has_passed_exception(frame, called)
-        if frame.f_code.co_name not in ("close", "close_one", "__del__", "<lambda>"):
+        if frame.f_code.co_name not in ("close", "__del__", "<lambda>") and not _is_fsspec_helper(frame):
             return False
         called, frame = frame, _caller_of(frame)
     return False
@@ -49,8 +49,12 @@ def _caller_of(frame: FrameType) -> FrameType | None:
     caller = frame.f_back
     while caller is not None and caller.f_globals.get("__name__") == "contextlib":
         caller = caller.f_back
-    is_fsspec = caller is not None and caller.f_globals.get("__name__") == "fsspec.core"
-    return caller if is_fsspec else frame.f_back
+    return caller if caller is not None and _is_fsspec_helper(caller) else frame.f_back
+
+
+def _is_fsspec_helper(frame: FrameType) -> bool:
+    """Whether this is code of `fsspec.open`, whose private functions change with its releases."""
+    return frame.f_globals.get("__name__") == "fsspec.core"
 
 
 def _has_passed_exception(frame: FrameType, called: FrameType) -> bool:

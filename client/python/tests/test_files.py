@@ -4,6 +4,7 @@ import codecs
 import contextlib
 import errno
 import random
+import types
 
 import fsspec
 import pytest
@@ -66,6 +67,19 @@ def test_a_with_block_stores_several_files_unless_it_fails(fs, top, mode, data):
         write(["old", "new"], fails=True)
     write(["a", "b"], fails=False)
     assert fs.cat(f"{top}/*") == {f"{top}/old": b"old", f"{top}/a": b"new", f"{top}/b": b"new"}
+
+
+def test_a_failed_with_block_changes_nothing_if_fsspec_renames_its_helpers(fs, top, monkeypatch):
+    def unwind(opened):
+        for layer in reversed(opened.fobjects):
+            layer.close()
+
+    monkeypatch.setattr(fsspec.core.OpenFile, "close", types.FunctionType(unwind.__code__, vars(fsspec.core)))
+    fs.pipe(f"{top}/old", b"old")
+    with pytest.raises(KeyError), fsspec.open(f"cairn://{top}/old", "w") as file:
+        file.write("new")
+        raise KeyError
+    assert fs.cat(f"{top}/old") == b"old"
 
 
 def test_an_exception_elsewhere_discards_nothing(fs, top):
