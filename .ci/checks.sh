@@ -124,7 +124,7 @@ typed_python() {
     local folder folders=(tests/suites/{backups,kernels,upgrade,mount/{crash_order,databases,locked_files,refusals,restarts,safeguards}})
     local peers=(bench/peers/{hard_disks,limited_links,mirror,objects,trees,shared_tree}.py)
     [ -x "$bin/pip" ] || python3 -m venv "$tools/python"
-    "$bin/pip" install -q ruff==0.17.8 mypy==2.5.0
+    "$bin/pip" install -q ruff==0.17.9 mypy==2.5.0
     "$bin/ruff" check "${folders[@]}" "${peers[@]}" .ci ops/kubernetes tests/{harness,suites/{mount/run.py,s3,sharing}} client/python
     "$bin/mypy" --strict "${peers[@]}"
     local -x MYPYPATH=tests
