@@ -326,8 +326,9 @@ fn describe(site: &Site, version: &str) -> String {
     let plan::Layout { seed, hosts, disks, disk_mib, link_mbit, full_percent, .. } = site.layout;
     let links = if site.net().is_some() { format!(", links of {link_mbit} Mbit/s") } else { String::new() };
     let code = site.layout.data_strips().map_or(String::new(), |data| format!(", code {data}+2"));
+    let scratch = if site.layout.can_spare_a_host { "" } else { ", some files with two replicas" };
     format!(
-        "seed {seed}: Cairn {version} on {hosts} hosts with {disks} disks of {disk_mib} MiB, {full_percent} % full{links}{code}"
+        "seed {seed}: Cairn {version} on {hosts} hosts with {disks} disks of {disk_mib} MiB, {full_percent} % full{links}{code}{scratch}"
     )
 }
 

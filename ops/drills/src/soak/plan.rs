@@ -35,6 +35,10 @@ pub(super) struct Layout {
     pub full_percent: u64,
     /// Whether one of the mounts is on a host with servers, and reads its disks directly.
     pub has_mount_on_server: bool,
+    /// Whether all files have three replicas or a code. Otherwise some have two, and the masters then rightly
+    /// refuse nearly each maintenance.
+    #[serde(default)]
+    pub can_spare_a_host: bool,
 }
 
 impl Layout {
@@ -52,6 +56,7 @@ impl Layout {
             link_mbit: *LINKS_MBIT.choose(&mut rng).expect("some"),
             full_percent: rng.random_range(FULL_PERCENT),
             has_mount_on_server: rng.random(),
+            can_spare_a_host: seed % 2 == 1,
         }
     }
 
@@ -73,6 +78,11 @@ impl Layout {
     /// code. Otherwise there is a spare host, if possible.
     pub fn data_strips(&self) -> Option<usize> {
         (self.hosts > 3).then(|| (self.hosts - 3).max(2))
+    }
+
+    /// The replication of the files that need the least protection.
+    pub fn scratch_replication(&self) -> u8 {
+        if self.can_spare_a_host { 3 } else { 2 }
     }
 
     /// The fewest hosts that the policies need.
@@ -217,6 +227,14 @@ mod tests {
         assert_eq!(BTreeSet::from_iter(plans.iter().map(|plan| plan.layout.hosts)), HOSTS.collect());
         let steps = plans.iter().flat_map(|plan| plan.episode_after(None).unwrap());
         assert_eq!(BTreeSet::from_iter(steps.map(|step| step.action)).len(), Action::ALL.len());
+    }
+
+    #[test]
+    fn each_other_seed_has_no_files_that_forbid_a_maintenance() {
+        assert_eq!([6, 7].map(|seed| Layout::draw(seed).scratch_replication()), [2, 3]);
+        let text = Plan::text_of(&Layout::draw(7), [].into_iter()).unwrap();
+        let without_field = Plan::parse(&text.replace(r#","can_spare_a_host":true"#, "")).unwrap();
+        assert_eq!(without_field.layout.scratch_replication(), 2);
     }
 
     #[test]

@@ -72,6 +72,11 @@ pub(super) fn needs_of(kind: &str) -> Needs {
     Needs { is_large, has_two_replicas: kind == SCRATCH_FILES }
 }
 
+/// The kind of the operations on the files with the fewest replicas.
+fn scratch_kind(run: &Run<'_>) -> &'static str {
+    if run.site.layout.can_spare_a_host { FILES } else { SCRATCH_FILES }
+}
+
 /// A command or a gateway has given up, as they do after 30 s without progress, or without servers that have space.
 #[derive(Debug)]
 pub(super) struct Unanswered(String);
@@ -267,7 +272,7 @@ impl Users {
             };
             users.extend([
                 user("files", FILES, Role::Files { is_strict: false }, &["first", "second"]),
-                user("scratch", SCRATCH_FILES, Role::Files { is_strict: false }, &["first", "second"]),
+                user("scratch", scratch_kind(run), Role::Files { is_strict: false }, &["first", "second"]),
                 user("strict", FILES, Role::Files { is_strict: true }, &["first-strict", "second-strict"]),
                 user("locks", LOCKS, Role::Locks, on_clients),
                 user("kills", KILLS, Role::Kills { writes_behind: false }, &["second", "first"]),
@@ -321,6 +326,7 @@ impl Users {
             scratch: run.site.launcher.home.join("jobs").join(&name),
             launcher: run.site.launcher.clone(),
             has_owners: run.site.missing.has(Means::Owners),
+            scratch_replication: run.site.layout.scratch_replication(),
         };
 
         let directory = format!("/{}", job.directory);
@@ -348,9 +354,9 @@ impl Users {
         let bytes = burst_bytes(run);
         let (role, kind) = match action {
             Action::RestartMount => return self.restart_mount(scene),
-            Action::Undelete => (Role::Home(Remedy::Undelete), SCRATCH_FILES),
-            Action::Restore => (Role::Home(Remedy::Restore), SCRATCH_FILES),
-            Action::Rollback => (Role::Home(Remedy::Rollback), SCRATCH_FILES),
+            Action::Undelete => (Role::Home(Remedy::Undelete), scratch_kind(run)),
+            Action::Restore => (Role::Home(Remedy::Restore), scratch_kind(run)),
+            Action::Rollback => (Role::Home(Remedy::Rollback), scratch_kind(run)),
             _ if bytes < *BURST_BYTES.start() => return Ok(Ending::Skipped),
             Action::Uploads => (Role::Uploads { bytes }, FILES),
             Action::Streams => (Role::Streams { bytes }, FILES),
@@ -391,7 +397,7 @@ impl Users {
             run.causes().may_miss_masters(machine, run.since(began))
         } else {
             run.now() - began >= NO_ANSWER_AFTER
-                && run.causes().has_outage(needs_of(SCRATCH_FILES), run.since(began))
+                && run.causes().has_outage(needs_of(scratch_kind(run)), run.since(began))
         };
         if !answer.is_yes && is_explained {
             return Ok(Ending::Declined);

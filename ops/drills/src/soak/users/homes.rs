@@ -155,8 +155,8 @@ impl Home<'_> {
             );
             fs::create_dir(top.join(&name))?;
             self.set_rights(&name, &[0o700, 0o750, 0o755])?;
-            let replication =
-                if number == 0 { 3 } else { *[1, 2, 3, 3].choose(&mut self.rng).expect("some") };
+            let choices = [1, self.job.scratch_replication, 3, 3];
+            let replication = if number == 0 { 3 } else { *choices.choose(&mut self.rng).expect("some") };
             self.cairn(&format!("admin policy {} --replication {replication}", self.in_cluster(&name)))?;
             safe.extend((replication > 1).then(|| name.clone()));
             self.directories.push(name);

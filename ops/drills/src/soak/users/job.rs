@@ -55,6 +55,8 @@ pub(in crate::soak) struct Job {
     pub scratch: PathBuf,
     pub launcher: Launcher,
     pub has_owners: bool,
+    /// The fewest replicas that a file of this job may have.
+    pub scratch_replication: u8,
 }
 
 /// What a job tells the drill, one in each line of its output.
