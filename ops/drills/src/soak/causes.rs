@@ -1,6 +1,7 @@
 //! Decides what the faults, procedures and bursts of a soak explain. This has no I/O and no clock: all times
 //! count from the beginning of the run.
 
+use common::limits::SUSPECTED_MS;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
@@ -15,6 +16,8 @@ const OUTAGE_TAIL: Duration = Duration::from_secs(10);
 const NOTICED_WITHIN: Duration = Duration::from_secs(6);
 /// A chunk with one live replica is copied after 20 s, and takes writes again after that.
 const LAST_REPLICA_TAIL: Duration = Duration::from_secs(30);
+/// A store that was found slow loses replicas for this long, even if it has recovered.
+const SLOW_STORE_TAIL: Duration = Duration::from_millis(2 * SUSPECTED_MS);
 /// A mount that is cut off for 15 s can lose its locks. This leaves time to connect again.
 const LOCK_LOSS_AFTER: Duration = Duration::from_secs(8);
 /// A cause that has healed is forgotten after this time. No check looks back further.
@@ -215,6 +218,11 @@ impl Causes {
         })
     }
 
+    /// Whether a store of this host may still count as slow, because of a fault that it has had.
+    pub fn may_seem_slow(&self, host: usize, time: Range<Duration>) -> bool {
+        self.has(&time, NOTICED_WITHIN + SLOW_STORE_TAIL, |cause| cause.effect.stores.contains(&host))
+    }
+
     pub fn lacks_space(&self, time: Range<Duration>) -> bool {
         self.has(&time, OUTAGE_TAIL, |cause| cause.effect.lacks_space)
     }
@@ -326,6 +334,16 @@ mod tests {
         assert!(!is_too_long(&causes, SMALL, 100..115) && is_too_long(&causes, SMALL, 100..116));
         assert!(!is_too_long(&causes, Needs { has_two_replicas: true, ..SMALL }, 100..150));
         assert!(is_too_long(&causes, SMALL, 152..158) && !causes.is_server_harmed(s(152)..s(158)));
+    }
+
+    #[test]
+    fn only_the_host_of_a_fault_may_seem_slow_after_it_has_healed_and_not_for_long() {
+        let mut causes = Causes::default();
+        add(&mut causes, Effect::on_stores(&[1]), 100..120);
+        add(&mut causes, Effect::on_masters(&[2]), 100..120);
+        causes.set_whole(s(126)..s(126));
+        assert!(causes.may_seem_slow(1, s(127)..s(127)) && !causes.is_server_harmed(s(127)..s(127)));
+        assert!(!causes.may_seem_slow(2, s(127)..s(127)) && !causes.may_seem_slow(1, s(147)..s(147)));
     }
 
     #[test]

@@ -83,6 +83,11 @@ pub(super) fn watch_health(run: &Run<'_>) -> anyhow::Result<()> {
         } else if run.causes().is_server_harmed(run.since(asked)) {
             wrong.clear();
         }
+        let mut suspects =
+            stores.iter().filter(|info| info.doubted).filter_map(|info| run.site.host_at(info.addr.ip()));
+        if suspects.any(|host| run.causes().may_seem_slow(host.index, run.since(asked))) {
+            wrong.remove(&ReplicasMissing);
+        }
         let is_spared = |host: &&Host| !run.causes().may_stop_stores(host.index, run.since(asked));
         for (code, items) in health.problems().filter(|(code, _)| STORE_SIGNS.contains(code)) {
             if run.site.members().filter(is_spared).any(|host| host.is_named_in(items)) {
