@@ -156,6 +156,9 @@ impl StoreConns {
         let table: HashMap<_, _> = stores.iter().map(|s| (s.store, known(s))).collect();
         self.links().retain(|store, _| table.contains_key(store));
         self.extra.retain_stores(|store| table.contains_key(store));
+        // Even a broken connection keeps its descriptor. Requests in flight have their own handles.
+        self.slots.lock().expect("never poisoned").retain(|(store, _), _| table.contains_key(store));
+        self.address_lookups.lock().expect("never poisoned").retain(|store, _| table.contains_key(store));
         *self.stores.lock().expect("never poisoned") = table;
     }
 
@@ -566,6 +569,45 @@ mod tests {
             assert!(began.elapsed() < 5 * RECONNECT_PAUSE_MIN, "nobody asks it");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+    }
+
+    /// A store that gives each connection a copy of this, until the connection ends.
+    struct Counts(Arc<()>);
+
+    impl Handler for Counts {
+        type State = Arc<()>;
+
+        fn connected(&self, _: &PeerIdentity) -> Arc<()> {
+            self.0.clone()
+        }
+
+        fn handle(&self, _: &mut Arc<()>, _: Frame) -> ReplyFuture {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    #[tokio::test]
+    async fn the_connections_to_a_store_end_when_it_has_left_the_cluster() {
+        let conns = conns();
+        let (listener, addr) = listen().await;
+        let store = Arc::new(Counts(Arc::default()));
+        tokio::spawn(serve(listener, CLUSTER, store.clone()));
+        let wait_for_connections = async |count: usize| {
+            while Arc::strong_count(&store.0) != 1 + count {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+
+        conns.set_stores(&store_at(addr));
+        for class in [ConnClass::Control, ConnClass::Bulk] {
+            conns.get(CLUSTER, STORE, class).await.unwrap();
+        }
+        wait_for_connections(2).await;
+        conns.set_stores(&store_at(addr));
+        assert!(conns.ready(STORE, ConnClass::Bulk).is_some(), "a store that stays keeps them");
+
+        conns.set_stores(&[]);
+        tokio::time::timeout(Duration::from_secs(30), wait_for_connections(0)).await.expect("they stay open");
     }
 
     #[tokio::test]
