@@ -80,8 +80,9 @@ impl FailedAttempt {
         } else {
             retry_action(refusal.code)
         };
-        // A store without a lease serves nothing. Reporting it makes the masters choose another primary.
-        let silent = refusal.code == Code::NotInSession;
+        // A store without a lease serves nothing, and neither does one whose port another store has now. Reporting it
+        // makes the masters choose another primary, unless it is live at another address.
+        let silent = matches!(refusal.code, Code::NotInSession | Code::NoSuchStore);
         FailedAttempt {
             reason: refusal.to_string(),
             refusal: Some(refusal),

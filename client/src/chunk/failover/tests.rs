@@ -17,11 +17,18 @@ enum Fake {
     Master { stores: Vec<StoreInfo>, config: Mutex<ChunkConfig> },
     /// A store that gets no larger payload than this.
     Store { bytes_max: usize },
+    /// Another store, which has got the port of one that is down.
+    Successor,
 }
 
 fn as_master(frame: &Frame, stores: &[StoreInfo], config: &mut ChunkConfig) -> MasterReply {
     match decode(&frame.body).unwrap() {
         MasterRequest::Stores => MasterReply::Stores { version: 1, stores: stores.to_vec() },
+        MasterRequest::PrimarySilent { epoch, .. } if !stores[0].up => {
+            config.epoch = epoch.next();
+            config.primary = StoreId(3);
+            MasterReply::Config(config.clone())
+        }
         MasterRequest::Config { .. } | MasterRequest::PrimarySilent { .. } => {
             MasterReply::Config(config.clone())
         }
@@ -58,6 +65,7 @@ impl Handler for Fake {
                 return Box::pin(std::future::pending());
             }
             Fake::Store { .. } => Reply::new(as_store(&frame), vec![]),
+            Fake::Successor => Reply::new(ClientChunkReply::Refused(Code::NoSuchStore.into()), vec![]),
         };
         Box::pin(std::future::ready(reply))
     }
@@ -71,11 +79,12 @@ async fn start(fake: Fake) -> SocketAddr {
 }
 
 /// Writes to a chunk whose primary has this address, and whose other replicas are healthy.
-async fn write_past(primary: SocketAddr, len: usize) {
+async fn write_past(primary: SocketAddr, is_up: bool, len: usize) -> Client {
     let MasterReply::Stores { mut stores, .. } = fakes::stores(primary) else { unreachable!() };
     let addr = start(Fake::Store { bytes_max: usize::MAX }).await;
     let others = [2, 3].map(|id| StoreInfo { store: StoreId(id), addr, ..stores[0].clone() });
     stores.extend(others);
+    stores[0].up = is_up;
     let mut config = ChunkConfig { members: (1..=3).map(StoreId).collect(), ..fakes::config(7) };
     let master = start(Fake::Master { stores, config: Mutex::new(config.clone()) }).await;
     let settings = Config { cluster: Some(CLUSTER), ..Config::new(vec![master.to_string()]) };
@@ -83,7 +92,7 @@ async fn write_past(primary: SocketAddr, len: usize) {
 
     client.inner.io.write_chunk(&mut config, None, Bytes::from(vec![1_u8; len])).await.unwrap();
     assert_eq!(config.primary, StoreId(3));
-    assert!(client.inner.io.conns.is_marked(StoreId(1)));
+    client
 }
 
 #[tokio::test]
@@ -92,6 +101,18 @@ async fn writes_leave_a_primary_with_a_closed_port_lost_packets_or_a_wrong_mtu()
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let narrow = start(Fake::Store { bytes_max: 1400 }).await;
     let primaries = [closed, silent.local_addr().unwrap(), narrow];
-    let writes = primaries.into_iter().flat_map(|addr| [3000, 100_000].map(|len| write_past(addr, len)));
-    futures::future::join_all(writes).await;
+    let writes =
+        primaries.into_iter().flat_map(|addr| [3000, 100_000].map(|len| write_past(addr, true, len)));
+    for client in futures::future::join_all(writes).await {
+        assert!(client.inner.io.conns.is_marked(StoreId(1)));
+    }
+}
+
+/// Without a report, the masters would replace the primary only when it counts as dead.
+#[tokio::test]
+async fn writes_report_a_dead_primary_whose_port_another_store_has_got() {
+    let successor = start(Fake::Successor).await;
+    for len in [3000, 100_000] {
+        write_past(successor, false, len).await;
+    }
 }
