@@ -63,15 +63,26 @@ pub(crate) struct FailedAttempt {
     /// The refusal, if a server has answered.
     pub refusal: Option<Refusal>,
     pub retry: RetryAction,
-    /// Whether the store could not be reached, or serves no requests.
-    pub is_unreachable: bool,
+    pub contact: Contact,
+}
+
+/// What a failed request says about its store, and so what the client does about a primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Contact {
+    Answered,
+    /// The client does not know whoever has the store's address. The store may be dead, and another one have its
+    /// port, so the client reports it. But the client's addresses or authorities may be outdated, so it suggests no
+    /// other primary.
+    Unrecognized,
+    /// The store could not be reached, or serves no requests. The client reports it, and may suggest another primary.
+    Unreachable,
 }
 
 pub(crate) type Attempt<T> = std::result::Result<T, FailedAttempt>;
 
 impl FailedAttempt {
     fn new(last: impl ToString, next: RetryAction) -> FailedAttempt {
-        FailedAttempt { reason: last.to_string(), refusal: None, retry: next, is_unreachable: false }
+        FailedAttempt { reason: last.to_string(), refusal: None, retry: next, contact: Contact::Answered }
     }
 
     fn refused(refusal: Refusal) -> FailedAttempt {
@@ -80,15 +91,13 @@ impl FailedAttempt {
         } else {
             retry_action(refusal.code)
         };
-        // A store without a lease serves nothing, and neither does one whose port another store has now. Reporting it
-        // makes the masters choose another primary, unless it is live at another address.
-        let silent = matches!(refusal.code, Code::NotInSession | Code::NoSuchStore);
-        FailedAttempt {
-            reason: refusal.to_string(),
-            refusal: Some(refusal),
-            retry: next,
-            is_unreachable: silent,
-        }
+        let contact = match refusal.code {
+            // A store without a lease serves nothing.
+            Code::NotInSession => Contact::Unreachable,
+            Code::NoSuchStore => Contact::Unrecognized,
+            _ => Contact::Answered,
+        };
+        FailedAttempt { reason: refusal.to_string(), refusal: Some(refusal), retry: next, contact }
     }
 }
 
@@ -97,7 +106,7 @@ impl From<NetError> for FailedAttempt {
         match error {
             NetError::Refused { refusal, .. } => FailedAttempt::refused(refusal),
             other => FailedAttempt {
-                is_unreachable: true,
+                contact: Contact::Unreachable,
                 ..FailedAttempt::new(other, RetryAction::RefreshConfig)
             },
         }

@@ -66,21 +66,20 @@ impl ChunkIo {
                 if let Some(sealed) = config.sealed {
                     return Ok((sealed, Serial(0)));
                 }
-                let FailedAttempt { reason: last, is_unreachable: silent, .. } =
-                    match self.stat_primary(config).await {
-                        Ok((_, Some(sealed))) => {
-                            config.sealed = Some(sealed);
-                            continue;
-                        }
-                        Ok((view, None)) => return Ok((view.length, view.committed)),
-                        Err(failure) => failure,
-                    };
+                let FailedAttempt { reason: last, contact, .. } = match self.stat_primary(config).await {
+                    Ok((_, Some(sealed))) => {
+                        config.sealed = Some(sealed);
+                        continue;
+                    }
+                    Ok((view, None)) => return Ok((view.length, view.committed)),
+                    Err(failure) => failure,
+                };
 
                 if backoff.is_over() {
                     let subject = format!("for the length of {}", config.handle);
                     return Err(Error::unanswered_query(subject, backoff.elapsed_ms(), last));
                 }
-                self.refresh_config(config, snapshot, silent, &mut failover, deadline).await?;
+                self.refresh_config(config, snapshot, contact, &mut failover, deadline).await?;
                 backoff.pause().await;
             }
         })
@@ -109,8 +108,7 @@ impl ChunkIo {
                     let subject = format!("whether the writes to {} have ended", config.handle);
                     return Err(Error::unanswered_query(subject, backoff.elapsed_ms(), failure.reason));
                 }
-                self.refresh_config(config, snapshot, failure.is_unreachable, &mut failover, deadline)
-                    .await?;
+                self.refresh_config(config, snapshot, failure.contact, &mut failover, deadline).await?;
                 backoff.pause().await;
             }
             Ok(())
@@ -157,7 +155,7 @@ impl ChunkIo {
                 if backoff.is_over() {
                     return Err(backoff.timeout_error(format!("seal {handle}"), failure.reason));
                 }
-                self.refresh_config(&mut config, 0, failure.is_unreachable, &mut failover, deadline).await?;
+                self.refresh_config(&mut config, 0, failure.contact, &mut failover, deadline).await?;
                 backoff.pause().await;
             }
         })
@@ -209,7 +207,7 @@ impl ChunkIo {
             if backoff.is_over() {
                 return Err(backoff.timeout_error(format!("tell of a cut of {handle}"), failure.reason));
             }
-            match self.refresh_config(&mut config, 0, failure.is_unreachable, &mut failover, deadline).await {
+            match self.refresh_config(&mut config, 0, failure.contact, &mut failover, deadline).await {
                 Err(Error::Refused(r)) if r.code == Code::NoSuchChunk => {}
                 refreshed => refreshed?,
             }

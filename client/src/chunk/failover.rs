@@ -1,7 +1,7 @@
 //! Gets a chunk's configuration after a failed request, and another primary if the client cannot reach the
 //! present one. `client_core::reachability` makes the decisions.
 
-use super::{ADDRESS_LOOKUP_TIMEOUT, ChunkIo};
+use super::{ADDRESS_LOOKUP_TIMEOUT, ChunkIo, Contact};
 use crate::support::backoff::Backoff;
 use crate::support::boot_time::boot_time;
 use crate::{Error, Result};
@@ -14,13 +14,13 @@ use std::time::Instant;
 
 impl ChunkIo {
     /// Asks the masters for the current configuration of a chunk. If `snapshot` is not 0, the result is the
-    /// chunk with the data of that snapshot. `silent` reports that the primary has not answered. The call then
+    /// chunk with the data of that snapshot. If the primary is unreachable, the call
     /// lasts until another attempt makes sense, or until it is clear that the primary stays.
     pub(super) fn refresh_config<'a>(
         &'a self,
         config: &'a mut ChunkConfig,
         snapshot: u64,
-        silent: bool,
+        contact: Contact,
         failover: &'a mut Failover,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<()>> {
@@ -28,8 +28,10 @@ impl ChunkIo {
             let tried = (config.handle, config.epoch);
             let mut backoff = Backoff::until(deadline);
             loop {
-                let is_frozen = self.fetch_config(config, snapshot, silent, deadline).await?;
-                if !silent || is_frozen || (config.handle, config.epoch) != tried || backoff.is_over() {
+                let is_frozen =
+                    self.fetch_config(config, snapshot, contact != Contact::Answered, deadline).await?;
+                let has_changed = (config.handle, config.epoch) != tried;
+                if contact != Contact::Unreachable || is_frozen || has_changed || backoff.is_over() {
                     return Ok(());
                 }
 

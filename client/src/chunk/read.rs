@@ -1,7 +1,7 @@
 //! Reads a range of a chunk: from the disk of a store on this host if possible, and otherwise from the
 //! replica that answers first. All data is verified.
 
-use super::{ChunkIo, PASSED_OVER_MAX};
+use super::{ChunkIo, Contact, PASSED_OVER_MAX};
 use crate::chunk::batches::{Fragment, Fragments};
 use crate::chunk::connections::{ConnClass, is_far};
 use crate::chunk::read_window::{EndedRead, ReadWindow};
@@ -178,7 +178,8 @@ impl ChunkIo {
                 // Replicas may be waiting for the primary's commit point, so report the primary as
                 // unresponsive on every second attempt. That alone does not replace a healthy primary.
                 let known = config.sealed.take();
-                self.refresh_config(&mut config, snapshot, tries % 2 == 1, &mut failover, backoff.deadline())
+                let contact = if tries % 2 == 1 { Contact::Unreachable } else { Contact::Answered };
+                self.refresh_config(&mut config, snapshot, contact, &mut failover, backoff.deadline())
                     .await?;
                 drop(lookup);
 

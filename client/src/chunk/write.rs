@@ -1,6 +1,6 @@
 //! Writes to a chunk exactly once: sends the data along a chain of stores, and has the primary commit it.
 
-use super::{Attempt, ChunkIo, FailedAttempt};
+use super::{Attempt, ChunkIo, Contact, FailedAttempt};
 use crate::chunk::connections::ConnClass;
 use crate::chunk::open_writes::OpenWrite;
 use crate::chunk::push::Push;
@@ -181,7 +181,7 @@ impl ChunkIo {
 
         // An attempt at an unreachable primary would only wait for its time limit.
         if config.members.len() > 1 && self.conns.is_marked(config.primary) {
-            self.refresh_config(config, 0, true, &mut failover, backoff.deadline()).await?;
+            self.refresh_config(config, 0, Contact::Unreachable, &mut failover, backoff.deadline()).await?;
         }
 
         let mut chain = self.push_chain(config);
@@ -208,7 +208,7 @@ impl ChunkIo {
                     if self.conns.is_left_behind(config.primary) && std::mem::take(&mut may_report_primary) {
                         let failure =
                             FailedAttempt::new("the primary is suspected", RetryAction::RefreshConfig);
-                        return Err(FailedAttempt { is_unreachable: true, ..failure });
+                        return Err(FailedAttempt { contact: Contact::Unreachable, ..failure });
                     }
                     self.push(Push {
                         request,
@@ -320,10 +320,7 @@ impl ChunkIo {
                 RetryAction::RefreshConfig => {
                     let old_epoch = config.epoch;
                     let old_primary = config.primary;
-                    match self
-                        .refresh_config(config, 0, failure.is_unreachable, &mut failover, deadline)
-                        .await
-                    {
+                    match self.refresh_config(config, 0, failure.contact, &mut failover, deadline).await {
                         Err(Error::Refused(r))
                             if may_be_done && offset.is_none() && is_dedup_state_lost(&r) =>
                         {

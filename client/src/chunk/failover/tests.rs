@@ -1,10 +1,12 @@
+use crate::chunk::Contact;
 use crate::support::fakes;
 use crate::{Client, Config};
 use bytes::Bytes;
+use client_core::reachability::Failover;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::{ChunkConfig, StoreInfo, decode};
-use common::{ClusterId, Code, PeerIdentity, Serial, StoreId};
+use common::{ClusterId, Code, PeerIdentity, Serial, StoreId, Time};
 use common_net::{Frame, Handler, Reply, ReplyFuture, serve};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -78,18 +80,21 @@ async fn start(fake: Fake) -> SocketAddr {
     addr
 }
 
-/// Writes to a chunk whose primary has this address, and whose other replicas are healthy.
-async fn write_past(primary: SocketAddr, is_up: bool, len: usize) -> Client {
+/// A client, and a chunk whose primary has this address, and whose other replicas are healthy.
+async fn chunk_led_by(primary: SocketAddr, is_up: bool) -> (Client, ChunkConfig) {
     let MasterReply::Stores { mut stores, .. } = fakes::stores(primary) else { unreachable!() };
     let addr = start(Fake::Store { bytes_max: usize::MAX }).await;
     let others = [2, 3].map(|id| StoreInfo { store: StoreId(id), addr, ..stores[0].clone() });
     stores.extend(others);
     stores[0].up = is_up;
-    let mut config = ChunkConfig { members: (1..=3).map(StoreId).collect(), ..fakes::config(7) };
+    let config = ChunkConfig { members: (1..=3).map(StoreId).collect(), ..fakes::config(7) };
     let master = start(Fake::Master { stores, config: Mutex::new(config.clone()) }).await;
     let settings = Config { cluster: Some(CLUSTER), ..Config::new(vec![master.to_string()]) };
-    let client = Client::connect(settings).await.unwrap();
+    (Client::connect(settings).await.unwrap(), config)
+}
 
+async fn write_past(primary: SocketAddr, is_up: bool, len: usize) -> Client {
+    let (client, mut config) = chunk_led_by(primary, is_up).await;
     client.inner.io.write_chunk(&mut config, None, Bytes::from(vec![1_u8; len])).await.unwrap();
     assert_eq!(config.primary, StoreId(3));
     client
@@ -114,5 +119,17 @@ async fn writes_report_a_dead_primary_whose_port_another_store_has_got() {
     let successor = start(Fake::Successor).await;
     for len in [3000, 100_000] {
         write_past(successor, false, len).await;
+    }
+}
+
+/// Probes fail, too, while a client does not know the authority of a healthy store.
+#[tokio::test]
+async fn a_live_primary_that_the_client_does_not_recognize_keeps_its_role() {
+    for (contact, primary) in [(Contact::Unrecognized, StoreId(1)), (Contact::Unreachable, StoreId(3))] {
+        let (client, mut config) = chunk_led_by(SocketAddr::from(([127, 0, 0, 1], 1)), true).await;
+        let io = &client.inner.io;
+        let mut since_long = Failover::new(Time::default());
+        io.refresh_config(&mut config, 0, contact, &mut since_long, io.masters.deadline()).await.unwrap();
+        assert_eq!(config.primary, primary);
     }
 }
