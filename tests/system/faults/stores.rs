@@ -243,9 +243,11 @@ fn a_replaced_store_can_be_removed_from_the_list() {
     let stores = || runtime.block_on(client.admin().stores()).unwrap();
     until("four stores do not come", || stores().iter().filter(|s| s.up).count() == 4);
     let before = stores();
+    // The masters list a store before it has saved its number.
+    let saved = || ops::cluster::store_in(&more).unwrap();
+    until("the second disk does not save its number", || saved().is_some());
+    let id = saved().unwrap().0;
     cluster.stop_server("cs3").unwrap();
-    let text = std::fs::read_to_string(more.join("meta.toml")).unwrap();
-    let id: u32 = text.lines().find_map(|line| line.strip_prefix("store = ")).unwrap().parse().unwrap();
     std::fs::remove_dir_all(&more).unwrap();
     std::fs::create_dir(&more).unwrap();
     cluster.start("cs3").unwrap();
