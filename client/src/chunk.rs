@@ -70,9 +70,9 @@ pub(crate) struct FailedAttempt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Contact {
     Answered,
-    /// The client does not know whoever has the store's address. The store may be dead, and another one have its
-    /// port, so the client reports it. But the client's addresses or authorities may be outdated, so it suggests no
-    /// other primary.
+    /// The client has no address for the store, or the server there is not the expected one. The store may be dead
+    /// and have lost its port, so the client reports it. But the client's addresses or certificate authorities may
+    /// be outdated instead, so it suggests no other primary.
     Unrecognized,
     /// The store could not be reached, or serves no requests. The client reports it, and may suggest another primary.
     Unreachable,
