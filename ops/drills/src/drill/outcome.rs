@@ -195,7 +195,7 @@ impl Outcome {
             None if self.timeline.counts().is_empty() && self.verdict() == Verdict::CouldNotRun => {
                 "the drill has not verified any data"
             }
-            None => "the drill ended before all its checks, so a loss of data is not ruled out",
+            None => "not all checks have passed, so a loss of data is not ruled out",
         }
     }
 

@@ -32,6 +32,8 @@ pub(super) struct Effect {
     pub stores: Vec<usize>,
     /// Whether a disk of these hosts hangs or has failed. A server can end for that, or fail to start.
     pub fails_disk: bool,
+    /// Whether these stores still answer, but have a very slow disk, link or processor.
+    pub slows_stores: bool,
     /// The machines with mounts that may not reach the cluster.
     pub cut_clients: Vec<String>,
     /// Whether one of them has programs with locks.
@@ -218,9 +220,15 @@ impl Causes {
         })
     }
 
-    /// Whether a store of this host may still count as slow, because of a fault that it has had.
-    pub fn may_seem_slow(&self, host: usize, time: Range<Duration>) -> bool {
-        self.has(&time, NOTICED_WITHIN + SLOW_STORE_TAIL, |cause| cause.effect.stores.contains(&host))
+    /// Whether the hosts with suspected stores explain a missing replica: each was slow a moment ago. A store
+    /// that is blamed wrongly is suspected, too, so any other host among them takes the excuse away.
+    pub fn may_seem_slow(&self, suspected: &[usize], time: Range<Duration>) -> bool {
+        let was_slow = |host| {
+            self.has(&time, NOTICED_WITHIN + SLOW_STORE_TAIL, |Cause { effect, .. }| {
+                effect.slows_stores && effect.stores.contains(host)
+            })
+        };
+        !suspected.is_empty() && suspected.iter().all(was_slow)
     }
 
     pub fn lacks_space(&self, time: Range<Duration>) -> bool {
@@ -337,13 +345,16 @@ mod tests {
     }
 
     #[test]
-    fn only_the_host_of_a_fault_may_seem_slow_after_it_has_healed_and_not_for_long() {
+    fn only_a_host_that_was_slow_may_lose_replicas_after_its_fault_and_not_for_long() {
         let mut causes = Causes::default();
-        add(&mut causes, Effect::on_stores(&[1]), 100..120);
-        add(&mut causes, Effect::on_masters(&[2]), 100..120);
+        add(&mut causes, Effect { slows_stores: true, ..Effect::on_stores(&[1]) }, 100..120);
+        add(&mut causes, Effect::on_stores(&[2]), 100..120);
         causes.set_whole(s(126)..s(126));
-        assert!(causes.may_seem_slow(1, s(127)..s(127)) && !causes.is_server_harmed(s(127)..s(127)));
-        assert!(!causes.may_seem_slow(2, s(127)..s(127)) && !causes.may_seem_slow(1, s(147)..s(147)));
+        assert!(causes.may_seem_slow(&[1], s(127)..s(127)) && !causes.is_server_harmed(s(127)..s(127)));
+        assert!(!causes.may_seem_slow(&[1], s(147)..s(147)));
+        for suspected in [&[][..], &[2], &[1, 2], &[1, 3]] {
+            assert!(!causes.may_seem_slow(suspected, s(127)..s(127)), "{suspected:?}");
+        }
     }
 
     #[test]

@@ -266,7 +266,7 @@ impl<'a> Scene<'a> {
 
     fn slow_down(&self, host: &Host) -> anyhow::Result<Ending> {
         self.announce(&host.name);
-        let _cause = self.run.begin(Effect::on_stores(&[host.index]));
+        let _cause = self.run.begin(Effect { slows_stores: true, ..Effect::on_stores(&[host.index]) });
         let end = self.run.now() + self.length();
         while self.run.now() < end && !self.run.has_reached(Phase::Ending) {
             // The server may be restarted meanwhile, so each round looks for its process.
@@ -324,7 +324,7 @@ impl<'a> Scene<'a> {
             }
             Action::BadCable => {
                 self.announce(&host.name);
-                let cause = self.run.begin(self.effect_of_absent(&[host]));
+                let cause = self.run.begin(Effect { slows_stores: true, ..self.effect_of_absent(&[host]) });
                 net.add_packet_loss(&host.name).and_then(|()| self.last(&cause, host, &[]))
             }
             _ => {
@@ -345,8 +345,9 @@ impl<'a> Scene<'a> {
         };
         let Some(device) = disk.and_then(|disk| disk.working_device()) else { return Ok(Ending::Skipped) };
         self.announce(&host.name);
-        let cause = self.run.begin(Effect { fails_disk: true, ..effect });
-        if self.step.action != Action::PullDisk {
+        let hangs = self.step.action != Action::PullDisk;
+        let cause = self.run.begin(Effect { fails_disk: true, slows_stores: hangs, ..effect });
+        if hangs {
             // A server that has nothing to write does not notice this.
             let _frozen = device.freeze()?;
             return self.last(&cause, host, &[]).map(|()| Ending::Done);

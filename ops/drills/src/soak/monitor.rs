@@ -83,9 +83,9 @@ pub(super) fn watch_health(run: &Run<'_>) -> anyhow::Result<()> {
         } else if run.causes().is_server_harmed(run.since(asked)) {
             wrong.clear();
         }
-        let mut suspects =
-            stores.iter().filter(|info| info.doubted).filter_map(|info| run.site.host_at(info.addr.ip()));
-        if suspects.any(|host| run.causes().may_seem_slow(host.index, run.since(asked))) {
+        let suspects = stores.iter().filter(|info| info.up && info.doubted);
+        let suspected = suspects.filter_map(|info| Some(run.site.host_at(info.addr.ip())?.index));
+        if run.causes().may_seem_slow(&Vec::from_iter(suspected), run.since(asked)) {
             wrong.remove(&ReplicasMissing);
         }
         let is_spared = |host: &&Host| !run.causes().may_stop_stores(host.index, run.since(asked));
