@@ -98,11 +98,7 @@ impl Leadership {
             remove if remove.is_empty() => {
                 Err(Refusal::new(Code::Busy, "the suspected store has a valid lease; try again"))
             }
-            // Avoid log entries without effect: the primary repeats its report until the replica works again.
-            remove => storage
-                .may_remove_replicas(state.step(), handle, &remove)
-                .inspect_err(|_| self.blocked_chunks.add(handle))
-                .map(|()| Decision::Propose(Command::Reconfigure { handle, epoch, remove, primary: None })),
+            remove => self.propose_removal(state, handle, epoch, remove),
         };
         Judgement { new_suspects: verdict.suspect, decision }
     }
@@ -111,7 +107,7 @@ impl Leadership {
     /// `on_primary_report` adds the rules for a live one.
     ///
     /// # Errors
-    /// The chunk does not exist, or is lost.
+    /// The chunk does not exist, is lost, or is frozen.
     pub fn on_silent_primary(
         &mut self,
         now: Time,
@@ -124,15 +120,21 @@ impl Leadership {
         if config.epoch != epoch || !is_gone {
             return Ok(Decision::Answer(StoreReply::Config(config)));
         }
-        if state.storage().may_remove_replicas(state.step(), handle, &[config.primary]).is_err() {
-            self.blocked_chunks.add(handle);
-        }
-        Ok(Decision::Propose(Command::Reconfigure {
-            handle,
-            epoch,
-            remove: vec![config.primary],
-            primary: None,
-        }))
+        self.propose_removal(state, handle, epoch, vec![config.primary])
+    }
+
+    /// Refuses at once if the chunk is frozen. Whoever waits for it repeats its report, and each would be a log
+    /// entry without effect.
+    fn propose_removal(
+        &mut self,
+        state: &Metadata,
+        handle: ChunkHandle,
+        epoch: Epoch,
+        remove: Vec<StoreId>,
+    ) -> Answer<Decision> {
+        let may_remove = state.storage().may_remove_replicas(state.step(), handle, &remove);
+        may_remove.inspect_err(|_| self.blocked_chunks.add(handle))?;
+        Ok(Decision::Propose(Command::Reconfigure { handle, epoch, remove, primary: None }))
     }
 
     /// Handles a corrupt replica, reported by its own store (`by_itself`) or by an audit. The replica is

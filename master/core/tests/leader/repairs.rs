@@ -109,7 +109,8 @@ fn a_maintenance_does_not_hold_up_the_repair_for_which_a_writer_waits() {
 
         let now = ms(3 * DEAD_MS);
         if is_primary_gone {
-            cluster.leader.on_silent_primary(now, &cluster.state, handle, epoch).unwrap();
+            let decision = cluster.leader.on_silent_primary(now, &cluster.state, handle, epoch);
+            assert_eq!(decision.unwrap_err().code, common::Code::Frozen, "it must not reach the log");
         } else {
             let suspects = vec![gone];
             let what = FailureKind::Silent;
