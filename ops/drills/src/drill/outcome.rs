@@ -195,7 +195,9 @@ impl Outcome {
             None if self.timeline.counts().is_empty() && self.verdict() == Verdict::CouldNotRun => {
                 "the drill has not verified any data"
             }
-            None => "not all checks have passed, so a loss of data is not ruled out",
+            // With `--keep-going`, a soak makes its last checks after a finding, too.
+            None if self.soak.is_some() => "not all checks have passed, so a loss of data is not ruled out",
+            None => "the drill ended before all its checks, so a loss of data is not ruled out",
         }
     }
 

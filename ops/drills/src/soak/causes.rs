@@ -220,8 +220,8 @@ impl Causes {
         })
     }
 
-    /// Whether the hosts with suspected stores explain a missing replica: each was slow a moment ago. A store
-    /// that is blamed wrongly is suspected, too, so any other host among them takes the excuse away.
+    /// Whether the hosts with suspected stores explain a missing replica: each was slow a moment ago. Any
+    /// other host among them may have been blamed wrongly, and takes the excuse away.
     pub fn may_seem_slow(&self, suspected: &[usize], time: Range<Duration>) -> bool {
         let was_slow = |host| {
             self.has(&time, NOTICED_WITHIN + SLOW_STORE_TAIL, |Cause { effect, .. }| {
