@@ -28,6 +28,7 @@ use crate::io::descriptors::FdLimits;
 use crate::io::dir_threads::DirThreads;
 use crate::now;
 use crate::shard::ShardHandle;
+use crate::shard::siblings::ServerLink;
 use callers_file::KnownCallers;
 use chunkserver_core::server::LogThrottle;
 use common::ClusterId;
@@ -80,6 +81,7 @@ pub struct Server {
     pub fd_limits: FdLimits,
     /// Which stores share a file system.
     pub devices: StoreDevices,
+    pub link: ServerLink,
     /// The chunkserver's certificates; empty in an open cluster.
     pub credential: OwnCredential,
     /// Notified when the masters report a change of certificates or rights.
@@ -119,6 +121,7 @@ impl Server {
         let masters = || Arc::new(credential::masters(cluster, credential.to_masters.clone(), addrs.clone()));
         Server {
             devices: StoreDevices::default(),
+            link: ServerLink::default(),
             fd_limits: FdLimits::for_stores(dirs.len()),
             uuid: uuid.unwrap_or_else(rand::random),
             is_confirmed: watch::Sender::new(false),

@@ -135,7 +135,15 @@ async fn open(server: Arc<Server>, store: usize) -> anyhow::Result<ShardHandle> 
         let dir = directory::open(path, config, server.masters.cluster())
             .with_context(|| format!("open data directory {}", path.display()))?;
         let credentials = server.credential.to_peers.clone();
-        shard::start(store, dir, config, server.fd_limits, credentials, server.devices.clone())
+        shard::start(
+            store,
+            dir,
+            config,
+            server.fd_limits,
+            credentials,
+            server.devices.clone(),
+            server.link.clone(),
+        )
     };
     threads.run(open).await
 }

@@ -15,6 +15,7 @@ pub(crate) mod outgoing;
 mod queue;
 pub(crate) mod reader;
 mod received;
+pub(crate) mod siblings;
 pub(crate) mod slow;
 mod stages;
 mod transport;
@@ -51,6 +52,7 @@ use counters::Counters;
 use direct_read::ValidityTable;
 use lanes::{LaneReport, Lanes, NewLanes};
 use queue::{SendQueue, UnsentReplies};
+use siblings::{ServerLink, Siblings};
 use slow::{PendingRequest, SlowEntry};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -186,6 +188,7 @@ pub struct Shard {
     /// The attempts to accept a connection that fail for lack of file descriptors.
     failed_accepts: RefCell<FdShortage>,
     node: RefCell<Node>,
+    siblings: RefCell<Siblings>,
     /// The empty list for the outputs of the next step, which saves an allocation for each.
     outbox: Cell<Vec<Output>>,
     disk: Disk,
@@ -224,6 +227,7 @@ pub fn start(
     files: FdLimits,
     credentials: Credentials,
     devices: StoreDevices,
+    link: ServerLink,
 ) -> anyhow::Result<ShardHandle> {
     devices.set(store, dir.dev_ino.0);
     let port = if config.port == 0 { 0 } else { config.port + store as u16 };
@@ -259,7 +263,8 @@ pub fn start(
     let choice = config.engine;
     let (lanes, lane_threads) = NewLanes::start(store, config)?;
     std::thread::Builder::new().name(format!("shard-{store}")).spawn(move || {
-        let setup = ShardSetup { files, credentials, ticket, validity_table, lanes, inbox, control: outbox };
+        let setup =
+            ShardSetup { files, credentials, ticket, validity_table, lanes, link, inbox, control: outbox };
         crate::io::engine::run(choice, up, |engine| run(dir, listener, engine, setup));
         // The lanes end with this thread's runtime. Until then, they can have sockets and files open.
         for thread in lane_threads {
@@ -281,12 +286,13 @@ struct ShardSetup {
     ticket: FileTicket,
     validity_table: Arc<ValidityTable>,
     lanes: NewLanes,
+    link: ServerLink,
     inbox: mpsc::UnboundedReceiver<ToShard>,
     control: mpsc::UnboundedSender<FromShard>,
 }
 
 async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setup: ShardSetup) {
-    let ShardSetup { files, credentials, ticket, validity_table, lanes, mut inbox, control } = setup;
+    let ShardSetup { files, credentials, ticket, validity_table, lanes, link, mut inbox, control } = setup;
     // The thread has no other task yet, so it may wait for the disk.
     let scrub_cursor = crate::directory::scrub_cursor::read(&dir.path);
     let DataDir { files: known_files, recovered, locked_files: locked, lock, .. } = dir;
@@ -335,6 +341,7 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
         handshake_slots: HandshakeSlots::sized_for(files.conns),
         failed_accepts: RefCell::default(),
         node: RefCell::new(Node::new(id, recovered)),
+        siblings: RefCell::new(Siblings::join(link)),
         disk,
         lanes,
         validity_table,
@@ -512,12 +519,21 @@ impl Shard {
 
     /// Like `feed`, for a message that has arrived through this lane.
     fn feed_from(self: &Rc<Self>, lane: Option<usize>, input: Input) {
+        let news = self.siblings.borrow_mut().take_news();
+        if let Some(siblings) = news {
+            self.step(None, Input::Siblings(siblings));
+        }
+        self.step(lane, input);
+    }
+
+    fn step(self: &Rc<Self>, lane: Option<usize>, input: Input) {
         stages::log_input(self.id.get(), &input);
         let mut out = self.outbox.take();
         let deadline = {
             let mut node = self.node.borrow_mut();
             let was_seeking = node.is_disk_seeking();
             node.step(now(), input, &mut out);
+            self.siblings.borrow_mut().publish(node.link_use());
             node.stages().iter().for_each(|stage| stages::log_stage(self.id.get(), *stage));
             if node.is_disk_seeking() != was_seeking {
                 let kind = if was_seeking { "fast" } else { "seeking" };
@@ -708,8 +724,16 @@ mod tests {
             crate::directory::open(dir.path(), &config, common::ClusterId(0)).unwrap()
         });
         let limits = FdLimits::for_stores(1);
-        let shard =
-            start(0, opened, &config, limits, Credentials::default(), StoreDevices::default()).unwrap();
+        let shard = start(
+            0,
+            opened,
+            &config,
+            limits,
+            Credentials::default(),
+            StoreDevices::default(),
+            ServerLink::default(),
+        )
+        .unwrap();
         let registered = ToShard::Registered(StoreId(1), ClusterId(1), SessionId(1), ChunkHandle(1));
         assert_returns_memory(|| assert!(shard.sender.send(registered).is_ok()));
     }

@@ -17,6 +17,16 @@ use std::num::NonZeroU32;
 /// Number of a client's connection. The I/O layer assigns it.
 pub type ConnId = u64;
 
+/// How one store, or several together, use the link into their server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LinkUse {
+    /// The stores with copies or builds that wait for data.
+    pub pulling_stores: u32,
+    /// The data that has arrived for them, and for the writes of clients.
+    pub pulled_bytes: u64,
+    pub written_bytes: u64,
+}
+
 /// An event for the node.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
@@ -56,6 +66,9 @@ pub enum Input {
     BeginFlowControl,
     /// What the host's link has lately carried for all its programs, in the busier direction.
     HostTraffic { bytes_per_s: u64 },
+    /// How the other stores of the server use its link. The bytes are those since the last such event. The node
+    /// needs it only while it pulls.
+    Siblings(LinkUse),
     /// The rate at which copies and builds may fetch data from now on; `None` is no limit.
     BackgroundCap { bytes_per_s: Option<u64> },
     /// The complete set of stores that are declared lost. They never return.

@@ -167,6 +167,7 @@ impl Node {
             }
             Input::DiskHasSpace { segments } => self.cx.store.set_allocatable_segments(segments),
             Input::BackgroundCap { bytes_per_s } => self.cx.link_share.set_cap(bytes_per_s),
+            Input::Siblings(siblings) => self.cx.link_share.on_siblings(self.cx.now, siblings),
             Input::HostTraffic { .. } | Input::Wake => {}
         }
 

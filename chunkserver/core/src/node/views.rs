@@ -1,6 +1,6 @@
 //! Read-only views of a node between its steps: statistics, chunks, and a check of its invariants.
 
-use crate::io::{ScrubCursor, Stage};
+use crate::io::{LinkUse, ScrubCursor, Stage};
 use crate::node::Node;
 use crate::store::Store;
 use crate::store::alloc::Blocks;
@@ -144,6 +144,11 @@ impl Node {
     /// The stages that the last step has reached, in order. There are none before `Input::RecordStages`.
     pub fn stages(&self) -> &[Stage] {
         self.cx.stages.as_deref().unwrap_or_default()
+    }
+
+    /// How the store uses its server's link. The bytes are those since the node was made.
+    pub fn link_use(&self) -> LinkUse {
+        self.cx.link_share.link_use()
     }
 
     pub fn stats(&self) -> Stats {
