@@ -25,6 +25,8 @@ const BUSY_DIVISOR: u64 = 3;
 /// Writers stay busy for at most the time of this many bytes. That bridges their waits for commits, and
 /// the answers to a whole window.
 const BUSY_BYTES_MAX: u64 = 24 * PIECE_BYTES_MAX as u64;
+/// No answer corrects the speed during a rest, and the masters give up a copy that makes no progress.
+const REST_MAX: Span = Span::from_ms(5000);
 /// The window has as many requests as the link answers in this time.
 const WINDOW: Span = Span::from_ms(80);
 /// A single request would leave the link idle while its source reads the data.
@@ -210,7 +212,8 @@ impl LinkShare {
         if written_bytes >= WRITER_PARTS * all_pulled_bytes {
             return since;
         }
-        self.writers_busy_until.min(since + self.speed.time_of((WRITER_PARTS + 1) * all_pulled_bytes))
+        let rest = self.speed.time_of((WRITER_PARTS + 1) * all_pulled_bytes).min(REST_MAX);
+        self.writers_busy_until.min(since + rest)
     }
 
     fn pulling_stores(&self) -> u64 {

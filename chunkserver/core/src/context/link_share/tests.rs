@@ -87,6 +87,24 @@ fn the_oldest_copy_goes_first_unless_another_is_much_shorter() {
     assert_eq!(std::iter::from_fn(|| share.next_turn(at(100))).collect::<Vec<_>>(), [pull(2), pull(9)]);
 }
 
+#[test]
+fn neither_a_link_that_was_slow_nor_small_chunks_keep_a_copy_resting() {
+    for (answer_ms, small_chunks) in [(2000, 0), (20, 1000)] {
+        let mut share = LinkShare::default();
+        let copy = Pull::Copy(ChunkHandle(0));
+        let now = Time(0) + Span::from_ms(answer_ms);
+        assert!(share.take_turn(Time(0), copy, LENGTH));
+        share.on_pulled(now, copy, FRAGMENT);
+        (1..=small_chunks).for_each(|n| share.on_pulled(now, Pull::Copy(ChunkHandle(n)), FRAGMENT));
+        share.on_written(now, 4 * FRAGMENT);
+        assert!(!share.take_turn(now, copy, LENGTH));
+
+        let end = Time(0) + REST_MAX;
+        share.on_written(end, FRAGMENT / 2);
+        assert_eq!(share.next_turn(end), Some(copy), "{answer_ms} ms, {small_chunks} small chunks");
+    }
+}
+
 /// What sixteen copies of `length` bytes fetch in 20 s from sources that answer within 1 ms.
 fn fetched_bytes(share: &mut LinkShare, now: &mut Time, length: u32) -> u64 {
     let mut ready: Vec<Pull> = (0..16).map(|n| Pull::Copy(ChunkHandle(n))).collect();
