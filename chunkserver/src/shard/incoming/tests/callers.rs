@@ -64,7 +64,8 @@ fn start_as(with: Credentials, engine: &str) -> (TempDir, ShardHandle) {
     let config: Config = toml::from_str(&text).unwrap();
     let files = FdLimits::for_stores(1);
     let opened = directory::open(dir.path(), &config, common::ClusterId(0)).unwrap();
-    let shard = shard::start(0, opened, &config, files, with, Default::default()).unwrap();
+    let shard =
+        shard::start(0, opened, &config, files, with, Default::default(), Default::default()).unwrap();
     shard.sender.send(ToShard::Registered(StoreId(1), CLUSTER, SessionId(1), ChunkHandle(1))).ok().unwrap();
     shard.sender.send(table(&shard, 2)).ok().unwrap();
     shard.sender.send(served(1, &[1])).ok().unwrap();
