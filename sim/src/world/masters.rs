@@ -347,6 +347,13 @@ impl World {
         let config = self.masters.config(handle);
         let Masters { state, leader, .. } = &mut self.masters;
         let decision = leader.on_silent_primary(self.now, state, handle, config.epoch);
+        if decision.as_ref().is_err_and(|refusal| refusal.code == Code::Frozen) {
+            // A leader of an earlier build proposes this, and the saved plans depend on the salt that it draws.
+            let remove = vec![config.primary];
+            let removal = Command::Reconfigure { handle, epoch: config.epoch, remove, primary: None };
+            let reply = self.apply_for_store(removal);
+            assert!(matches!(reply, StoreReply::Refused { .. }), "the leader has refused {reply:?}");
+        }
         match self.carry_out(decision) {
             StoreReply::Config(changed) => changed,
             _ => config,
