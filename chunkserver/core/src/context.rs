@@ -124,6 +124,8 @@ pub(crate) struct WorkLists {
     pub copy_bases: BTreeSet<ChunkHandle>,
     /// Chunks whose copy on this store is corrupt.
     pub corrupt: BTreeSet<ChunkHandle>,
+    /// Replicas whose open query reports their corruption, and was sent while no request waited.
+    pub reporting_corruption: BTreeSet<ChunkHandle>,
     /// Chunks that an earlier process found corrupt. Perhaps only a read had failed, so they are reported
     /// only if this process finds the same.
     pub corrupt_before_restart: BTreeSet<ChunkHandle>,

@@ -204,11 +204,8 @@ fn check_replicas_around_lost_blocks(c: &TestCluster, data: &[u8]) {
             ));
             let is_lost = [0, data.len() / 4, data.len() / 2].contains(&at);
             let expected = if is_lost { Err(Some(common::Code::Corrupt)) } else { Ok(true) };
-            assert_eq!(
-                read.map(|parts| parts.concat() == block).map_err(|e| e.code()),
-                expected,
-                "{at} on {store}"
-            );
+            let found = read.as_ref().map(|parts| parts.concat() == block).map_err(|e| e.code());
+            assert_eq!(found, expected, "{at} on {store}: {:?}", read.err());
         }
     }
 }

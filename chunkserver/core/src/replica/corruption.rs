@@ -68,6 +68,9 @@ impl ReplicaMut<'_> {
         // A removed strip still matters: a recovery of the masters can put it back into use.
         let is_used = !chunk.state.removed || chunk.handle().is_strip();
         if is_used && !is_unsettled && cx.current_lease().is_some() {
+            if chunk.open_query.is_none() && !is_stuck && !chunk.handle().is_strip() {
+                cx.lists.reporting_corruption.insert(chunk.handle());
+            }
             chunk.query_masters(QueryKind::Corrupt { epoch: chunk.epoch() }, cx);
         }
     }

@@ -14,6 +14,7 @@ impl ReplicaMut<'_> {
     pub fn on_master_answer(&mut self, mut answer: Result<ChunkConfig, Refusal>, cx: &mut Context) {
         let handle = self.chunk.handle();
         let known = self.chunk.epoch();
+        let was_report = cx.lists.reporting_corruption.remove(&handle);
         let mut has_resumed = false;
         if let Err(refusal @ Refusal { code: Code::RepairVoid, .. }) = &mut answer {
             has_resumed = self.primary.as_mut().is_some_and(|primary| {
@@ -21,6 +22,10 @@ impl ReplicaMut<'_> {
             });
             // Waiting clients may get the refusal, too. The end of a repair is no reason for them to give up.
             refusal.code = Code::Reconfiguring;
+        } else if was_report && answer.as_ref().is_err_and(|refusal| refusal.code != Code::NoSuchChunk) {
+            // That a corrupt replica has to stay is no answer to the requests that have arrived meanwhile.
+            self.chunk.resume(cx);
+            has_resumed = true;
         } else if answer.is_err() && Mutant::RefusalNotFinal.on() {
             has_resumed = self.primary.as_mut().is_some_and(|primary| primary.end_switch(&self.chunk, cx));
         }
@@ -125,6 +130,7 @@ impl ReplicaMut<'_> {
         self.chunk.fail_reads(code, cx);
         self.chunk.discard_queued_applies(cx);
         cx.lists.corrupt.remove(&handle);
+        cx.lists.reporting_corruption.remove(&handle);
         cx.lists.corrupt_before_restart.remove(&handle);
     }
 }

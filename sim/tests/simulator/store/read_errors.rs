@@ -143,3 +143,39 @@ fn unreadable_data_of_the_last_batch_is_not_a_torn_write() {
     let again = One::open(config(2), one.disk).expect("it opens");
     assert_eq!(again.node.chunk_view(ChunkHandle(8)).expect("it is known").durable, Serial(1));
 }
+
+/// A chunk has one query at a time, so a read that needs the masters can meet the report of its corruption.
+#[test]
+fn a_read_does_not_get_the_refusal_of_a_report_of_corruption() {
+    let old = bytes(700, OLD);
+    let mut one = with_second_page(&old);
+    let handle = ChunkHandle(4);
+    let read = |request, epoch| {
+        let msg =
+            ClientChunk::Read { handle, offset: 0, len: 1, stale: false, from_disk: Default::default() };
+        Input::Client { conn: 1, request, epoch, snapshot: 0, msg, data: Bytes::new() }
+    };
+    one.write(5, Some(0), &old);
+    one.step(Input::Checkpoint { defragments: false });
+    one.settle_with_errors(PAIR..2 * PAIR, 3);
+    assert_eq!(one.read_all(4), Err(Code::Corrupt));
+
+    // The masters have not answered the next report when a client arrives that knows a later epoch.
+    let mut out = vec![];
+    one.now = one.now + Span::from_ms(1000);
+    one.node.step(one.now, Input::Wake, &mut out);
+    let report = out.into_iter().find_map(|output| match output {
+        Output::Master(query @ MasterQuery { kind: QueryKind::Corrupt { .. }, .. }) => Some(query),
+        _ => None,
+    });
+    let number = report.expect("the report is repeated").number;
+    let later = one.node.chunk_view(handle).expect("it is there").config.epoch.next();
+    one.replies.clear();
+    one.step(read(1, later));
+    assert_eq!(one.replies, []);
+    one.step(Input::MasterAnswer { handle, number, answer: Err(Code::Frozen.into()) });
+
+    one.step(read(2, later));
+    let [(1, beside_report, _), (2, alone, _)] = &one.replies[..] else { panic!("{:?}", one.replies) };
+    assert_eq!(beside_report, alone);
+}
