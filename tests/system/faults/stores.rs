@@ -3,10 +3,11 @@
 use crate::faults::health::reported;
 use crate::support::cairn;
 use crate::support::files::seeded;
+use crate::support::mounted_cluster::{MountedCluster, worker_of};
 use crate::support::needs::{Need, require};
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, until, within};
-use ops::cluster::{Cluster, Spec};
+use ops::cluster::{Cluster, Spec, signal};
 use ops_drills::drill::{FileSystem, LoopDisk};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -371,4 +372,27 @@ fn a_disk_that_another_process_has_mounted_works_again_after_it_was_pulled() {
     std::fs::write(&file, "changed").unwrap();
     drop(other.stdin.take());
     other.wait().unwrap();
+}
+
+/// A soak cuts the power of disks while its mounts wait for the cluster.
+#[test]
+fn a_drill_freezes_and_unplugs_a_disk_beside_a_mount_that_does_not_answer() {
+    if !require(&[Need::LoopDisks, Need::Fuse]) {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let disk = LoopDisk::new(&dir.path().join("disk"), 64 << 20, FileSystem::Ext4).unwrap();
+    let m = MountedCluster::start(1, 3, &["--strict"]);
+    let worker = worker_of(&m.process);
+    signal(worker, "STOP").unwrap();
+
+    let (done, has_ended) = std::sync::mpsc::channel();
+    let result = std::thread::scope(|scope| {
+        scope.spawn(|| done.send(disk.freeze().map(drop).and_then(|()| disk.unplug())).unwrap());
+        let result = has_ended.recv_timeout(crate::HANG);
+        signal(worker, "CONT").unwrap();
+        result
+    });
+    result.expect("the disk waits for the mount").unwrap();
+    assert!(std::fs::write(disk.path().join("file"), "data").is_err());
 }

@@ -341,7 +341,7 @@ fn cores_name_no_clock_file_socket_or_unordered_map() {
 }
 
 #[test]
-fn unsafe_code_is_in_the_chunkservers_shell_and_in_five_files() {
+fn unsafe_code_is_in_the_chunkservers_shell_and_in_a_few_files() {
     let mut files = vec![];
     for dir in [
         "common",
@@ -371,6 +371,7 @@ fn unsafe_code_is_in_the_chunkservers_shell_and_in_five_files() {
             "mount/src/journal/memory.rs",
             "mount/src/kernel/connection.rs",
             "mount/src/kernel/isolation.rs",
+            "ops/drills/src/drill/disk/file_system.rs",
         ];
         let may = file.starts_with(root().join("chunkserver/src"))
             || others.iter().any(|other| file.ends_with(other));

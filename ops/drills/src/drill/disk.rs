@@ -1,6 +1,7 @@
 //! A file system in a file on a loop device, which can fail, hang or be removed. The file may be a
 //! `HardDisk`.
 
+mod file_system;
 pub(super) mod servers;
 
 use crate::hard_disk::HardDisk;
@@ -191,7 +192,7 @@ impl LoopDisk {
     /// Makes every further request fail. Data that was not synced never reaches the disk (EXT4_IOC_SHUTDOWN
     /// or its equivalent in XFS, without a flush of the journal).
     pub fn unplug(&self) -> anyhow::Result<()> {
-        run_tool("xfs_io", &["-x", "-c", "shutdown", &self.mount.to_string_lossy()])
+        file_system::shut_down(&self.mount)
     }
 
     /// Blocks all writes until the disk is thawed (FIFREEZE). A hard disk hangs below its file system
@@ -209,8 +210,7 @@ impl LoopDisk {
         if let Some(hard_disk) = &self.hard_disk {
             return hard_disk.set_hung(is_frozen);
         }
-        let command = if is_frozen { "freeze" } else { "thaw" };
-        run_tool("xfs_io", &["-x", "-c", command, &self.mount.to_string_lossy()])
+        file_system::set_frozen(&self.mount, is_frozen)
     }
 
     /// Limits the writes of a process to this disk.
