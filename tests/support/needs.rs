@@ -31,7 +31,7 @@ impl Need<'_> {
             Need::Fuse => opens("/dev/fuse").or_else(|| Need::Program("fusermount3").lack()),
             Need::Root => (!is_root).then(|| "it needs root".into()),
             Need::LoopDisks => opens("/dev/loop-control")
-                .or_else(|| Need::Program("xfs_io").lack())
+                .or_else(|| Need::Program("fsfreeze").lack())
                 .or_else(|| Need::Program("mkfs.xfs").lack()),
             Need::Program(name) => {
                 let mut shell = Command::new("sh");

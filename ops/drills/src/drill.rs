@@ -65,7 +65,7 @@ pub(crate) const fn drill(name: &'static str, kind: DrillKind, description: &'st
 
 /// All drills. Those with a network of their own (`needs_network`) need root or user namespaces, `unshare`,
 /// `nsenter` and `ip`; those that filter packets also need `nft`, and `wrong-clock` needs `cc`.
-/// Those with disks of their own need root, loop devices, `mkfs.ext4` and `xfs_io`; `disk-slow` also needs
+/// Those with disks of their own need root, loop devices, `mkfs.ext4` and `fsfreeze`; `disk-slow` also needs
 /// the block I/O controller of control groups version 1. `stampede` needs root and their `cpu` controller.
 /// `mount`, `files`, `crowd` and `write-burst`, and all drills on hard disks, need root and `/dev/fuse`.
 pub const DRILLS: &[Drill] = &[

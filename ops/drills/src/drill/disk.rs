@@ -199,7 +199,7 @@ impl LoopDisk {
     /// instead, which also blocks the reads that miss the page cache.
     pub fn freeze(&self) -> anyhow::Result<FreezeGuard<'_>> {
         let mut shell = Command::new("sh");
-        shell.args(["-c", "read -r _; xfs_io -x -c thaw \"$0\""]).arg(&self.mount).process_group(0);
+        shell.args(["-c", "read -r _; fsfreeze --unfreeze \"$0\""]).arg(&self.mount).process_group(0);
         shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let watchdog = KilledOnDrop(shell.spawn().context("start sh")?);
         self.set_frozen(true)?;
