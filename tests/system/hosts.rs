@@ -1,5 +1,6 @@
 //! Clusters as they are deployed, restarted and upgraded.
 
+mod closed_ports;
 mod deploy;
 mod distant_clients;
 mod drill_watch;

@@ -7,6 +7,7 @@
 
 mod admission;
 mod agreed_clock;
+mod awaited_replicas;
 mod cache_leases;
 mod conversions;
 mod copy_progress;
@@ -79,6 +80,7 @@ pub struct Leadership {
     lock_holder_contacts: BTreeMap<ClientId, Option<Time>>,
     holders_checked_at: Time,
     failed_jobs: strip_requests::FailedJobs,
+    awaited_replicas: awaited_replicas::AwaitedReplicas,
     copied_bytes: copy_progress::CopiedBytes,
     blocked_chunks: reports::BlockedChunks,
     primary_moves: PrimaryMoves,
@@ -107,6 +109,7 @@ impl Leadership {
             lock_holder_contacts: BTreeMap::new(),
             holders_checked_at: began,
             failed_jobs: strip_requests::FailedJobs::default(),
+            awaited_replicas: awaited_replicas::AwaitedReplicas::default(),
             copied_bytes: copy_progress::CopiedBytes::default(),
             blocked_chunks: reports::BlockedChunks::default(),
             primary_moves: PrimaryMoves::default(),

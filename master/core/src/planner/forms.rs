@@ -67,6 +67,11 @@ impl Planner<'_> {
         choose_replica_stores(self.for_chunk(handle).expect("the chunk exists"), fill)
     }
 
+    /// How many replicas a coded chunk would get for a writer, once the stores have finished their other jobs.
+    pub(crate) fn replicas_for_writer(self, handle: ChunkHandle) -> usize {
+        replica_candidates(self.for_chunk(handle).expect("the chunk exists"), FillLimit::Ordinary).1.count()
+    }
+
     /// The store on which to rebuild a damaged strip: the same store if a second copy fits. `None` if the
     /// rebuild must wait.
     pub(crate) fn store_for_damaged_strip(self, handle: ChunkHandle, position: usize) -> Option<StoreId> {
@@ -91,10 +96,8 @@ impl Planner<'_> {
     }
 }
 
-pub(super) fn choose_replica_stores(
-    case: ChunkPlanner,
-    fill: FillLimit,
-) -> Result<Vec<StoreId>, StoreShortage> {
+/// The number of replicas that a coded chunk should get, and the best stores for them, which may be fewer.
+fn replica_candidates(case: ChunkPlanner<'_>, fill: FillLimit) -> (usize, CandidateStores<'_>) {
     let coding = case.state.storage().chunks().coding(case.handle).expect("it is coded");
     // Replicas that the chunk has never had must not make a store nearly full. The planner adds them later.
     let want = if fill == FillLimit::Uncrowded {
@@ -105,9 +108,15 @@ pub(super) fn choose_replica_stores(
     // Seed with a store id, not the set number: sets are never deleted, and each conversion back and forth
     // would add two new ones.
     let salt = case.holders.stores()[0].0.into();
-    let chosen = CandidateStores::new(case, salt, |store| store.fit(coding.length.into(), fill))
-        .choose(want, 1..=want);
+    let candidates = CandidateStores::new(case, salt, |store| store.fit(coding.length.into(), fill));
+    (want, candidates.choose(want, 1..=want))
+}
 
+pub(super) fn choose_replica_stores(
+    case: ChunkPlanner,
+    fill: FillLimit,
+) -> Result<Vec<StoreId>, StoreShortage> {
+    let (want, chosen) = replica_candidates(case, fill);
     let is_optional = fill == FillLimit::Uncrowded && !Mutant::DecodedThin.on();
     if chosen.count() < want.min(if is_optional { case.holders.full_redundancy() } else { MIN_REPLICAS }) {
         return Err(StoreShortage::Servers);

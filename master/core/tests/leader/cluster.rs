@@ -50,10 +50,15 @@ impl Cluster {
 
     /// A store registers for the `incarnation`th time. Its leader has not heard of that yet.
     pub fn register(&mut self, store: StoreId, incarnation: u64) -> SessionId {
-        let n = u128::from(store.0);
+        self.register_on(store.0, store, incarnation)
+    }
+
+    /// As `register`, for a disk of the server with this number.
+    pub fn register_on(&mut self, server: u32, store: StoreId, incarnation: u64) -> SessionId {
+        let n = u128::from(server);
         let register = Register {
             store: (incarnation > 1).then_some(store),
-            uuid: n,
+            uuid: store.0.into(),
             server_uuid: n,
             incarnation,
             boot_id: 1,

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod cluster;
+mod coded_writes;
 mod leases;
 mod locks;
 mod many_stores;
