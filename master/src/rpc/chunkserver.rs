@@ -261,8 +261,7 @@ impl StoreRequests {
                 .await?
             }
             StoreRequest::Uncode { store, handle, epoch } => {
-                self.decide(|leadership, state, now| leadership.on_uncode(now, state, store, handle, epoch))
-                    .await?
+                self.decide(|leadership, state, _| leadership.on_uncode(state, store, handle, epoch)).await?
             }
             StoreRequest::Overwritten { handle, .. } => match self
                 .read(|state| state.contents().decide(&request))

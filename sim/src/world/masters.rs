@@ -289,9 +289,7 @@ impl World {
             StoreRequest::Job { store, handle, epoch, report } => {
                 leader.on_job_report(self.now, state, store, handle, epoch, report)
             }
-            StoreRequest::Uncode { store, handle, epoch } => {
-                leader.on_uncode(self.now, state, store, handle, epoch)
-            }
+            StoreRequest::Uncode { store, handle, epoch } => leader.on_uncode(state, store, handle, epoch),
             request => state.contents().decide(&request),
         };
 

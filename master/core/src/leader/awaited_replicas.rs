@@ -4,87 +4,142 @@
 //!
 //! A busy cluster delays all replicas, so a store is late only in comparison with one that has finished.
 
-use crate::Metadata;
+use super::copy_progress::AttemptProgress;
+use crate::planner::{Planner, StoreView};
+use crate::{CodingJob, JobPlan, Metadata};
 use common::limits::{BUSY_TIMEOUT_MS, REPAIR_ATTEMPT_MS};
-use common::{ChunkHandle, Epoch, ServerId, Span, Time};
+use common::wire::figures::FIGURES_MS;
+use common::{ChunkHandle, Epoch, ServerId, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A replica is late after this many times as long as the finished ones have taken.
 const LATE_FACTOR: u64 = 5;
 const LATE_AFTER_MIN: Span = Span::from_ms(BUSY_TIMEOUT_MS);
-/// Each new start doubles the time, so that a job also ends if all its choices are slow.
-const DOUBLINGS_MAX: u32 = 7;
+/// Each new start doubles the time, so that a busy cluster does not try all its servers.
+const DOUBLINGS_MAX: u32 = 5;
+/// Stores that have received nothing for two of their reports are worse than those that were late before.
+const SILENT_AFTER: Span = Span::from_ms(2 * FIGURES_MS);
+/// How often other servers are sought for a late job. Each search examines all stores.
+const SEARCH_EVERY: Span = Span::from_ms(1000);
 const REMEMBERED_FOR: Span = Span::from_ms(REPAIR_ATTEMPT_MS);
 
 /// The coded chunks that get replicas because a writer waits.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AwaitedReplicas(BTreeMap<ChunkHandle, Wait>);
 
-#[derive(Clone, Debug, Default)]
-pub(super) struct Wait {
-    /// The epoch of the present job.
+#[derive(Clone, Debug)]
+struct Wait {
+    job: Job,
+    doublings: u32,
+    /// The servers that the next job avoids. All disks of a server share its network.
+    late_servers: BTreeSet<ServerId>,
+}
+
+/// The latest job of a chunk. That of an earlier leader counts from the time at which this one has seen it.
+#[derive(Clone, Debug)]
+struct Job {
     epoch: Epoch,
     began: Time,
+    seen_at: Time,
     /// How long the last finished replica has taken.
     built_after: Span,
-    doublings: u32,
-    late_servers: BTreeSet<ServerId>,
-    asked_at: Time,
+    /// The progress of the unfinished replicas.
+    progress: AttemptProgress,
+    search_at: Time,
+}
+
+impl Job {
+    fn new(now: Time, epoch: Epoch) -> Job {
+        let progress = AttemptProgress::new(now);
+        Job { epoch, began: now, seen_at: now, built_after: Span(0), progress, search_at: now }
+    }
 }
 
 impl AwaitedReplicas {
-    /// A writer waits for this chunk.
-    pub fn on_request(&mut self, now: Time, handle: ChunkHandle) -> &mut Wait {
-        let wait = self.0.entry(handle).or_default();
-        wait.asked_at = now;
+    /// The job of this epoch is running.
+    fn observe(&mut self, now: Time, handle: ChunkHandle, epoch: Epoch) -> &mut Wait {
+        let new = || Wait { job: Job::new(now, epoch), doublings: 0, late_servers: BTreeSet::new() };
+        let wait = self.0.entry(handle).or_insert_with(new);
+        if wait.job.epoch != epoch {
+            wait.job = Job::new(now, epoch);
+        }
+        wait.job.seen_at = now;
         wait
     }
 
     pub fn on_built(&mut self, now: Time, handle: ChunkHandle, epoch: Epoch) {
-        if let Some(wait) = self.0.get_mut(&handle).filter(|wait| wait.epoch == epoch) {
-            wait.built_after = now.since(wait.began);
+        if let Some(Wait { job, .. }) = self.0.get_mut(&handle).filter(|wait| wait.job.epoch == epoch) {
+            job.built_after = now.since(job.began);
         }
     }
 
-    /// Forgets the chunks that have their replicas, and those whose writers have gone.
-    pub fn forget_ended(&mut self, now: Time, state: &Metadata) {
-        let is_coded = |handle| state.storage().chunk(handle).is_some_and(|chunk| chunk.code().is_some());
-        self.0.retain(|handle, wait| is_coded(*handle) && now.since(wait.asked_at) < REMEMBERED_FOR);
+    /// The jobs that have to start again without their late servers. That needs other servers for as many
+    /// replicas. A job whose writer has gone ends, too, since it takes a turn of its stores.
+    pub fn late_jobs(
+        &mut self,
+        now: Time,
+        state: &Metadata,
+        capable: &BTreeSet<StoreId>,
+        copied_bytes: &BTreeMap<StoreId, u64>,
+    ) -> BTreeSet<(ChunkHandle, Epoch)> {
+        let storage = state.storage();
+        let is_coded = |handle| storage.chunk(handle).is_some_and(|chunk| chunk.code().is_some());
+        self.0.retain(|handle, wait| is_coded(*handle) && now.since(wait.job.seen_at) < REMEMBERED_FOR);
+
+        let mut late_jobs = BTreeSet::new();
+        for (&handle, job) in storage.jobs().iter() {
+            let CodingJob::Building { epoch, plan: JobPlan::Decode { stores, is_urgent: true }, built } = job
+            else {
+                continue;
+            };
+            let Wait { job, doublings, late_servers } = self.observe(now, handle, *epoch);
+            let unfinished =
+                || (0..).zip(stores).filter(|(at, _)| built >> at & 1 == 0).map(|(_, store)| *store);
+            unfinished().for_each(|store| job.progress.observe(now, store, copied_bytes));
+            let limit = Span(LATE_FACTOR * job.built_after.0).max(LATE_AFTER_MIN);
+            if *built == 0 || now.since(job.began).0 >> *doublings <= limit.0 || now < job.search_at {
+                continue;
+            }
+
+            job.search_at = now + SEARCH_EVERY;
+            let late: BTreeSet<ServerId> = unfinished().filter_map(|store| server_of(state, store)).collect();
+            let with_earlier = &*late_servers | &late;
+            let alone = (job.progress.stalled_for(now) > SILENT_AFTER).then_some(late);
+            let can_spare = |servers: &BTreeSet<ServerId>| {
+                replicas_among(state, handle, without(state, capable, servers)) >= stores.len()
+            };
+            if let Some(avoided) = [with_earlier].into_iter().chain(alone).find(can_spare) {
+                *late_servers = avoided;
+                *doublings = (*doublings + 1).min(DOUBLINGS_MAX);
+                late_jobs.insert((handle, *epoch));
+            }
+        }
+        late_jobs
+    }
+
+    /// Those of the `capable` stores among which the next job of a chunk chooses.
+    pub fn candidates(
+        &self,
+        state: &Metadata,
+        handle: ChunkHandle,
+        capable: BTreeSet<StoreId>,
+    ) -> BTreeSet<StoreId> {
+        let Some(wait) = self.0.get(&handle) else { return capable };
+        let others = without(state, &capable, &wait.late_servers);
+        let replicas = |stores: &BTreeSet<StoreId>| replicas_among(state, handle, stores.clone());
+        if replicas(&others) >= replicas(&capable) { others } else { capable }
     }
 }
 
-impl Wait {
-    pub fn begin_job(&mut self, now: Time, epoch: Epoch) {
-        (self.epoch, self.began, self.built_after) = (epoch, now, Span(0));
-    }
+fn server_of(state: &Metadata, store: StoreId) -> Option<ServerId> {
+    state.storage().store(store).map(|record| record.server)
+}
 
-    /// Whether the time is over for the other replicas of a job that has finished some. For the job of an
-    /// earlier leader, it counts from the first call.
-    pub fn is_time_over(&mut self, now: Time, epoch: Epoch) -> bool {
-        if self.epoch != epoch {
-            self.begin_job(now, epoch);
-        }
-        let limit = Span(LATE_FACTOR * self.built_after.0).max(LATE_AFTER_MIN);
-        now.since(self.began).0 >> self.doublings > limit.0
-    }
+fn without(state: &Metadata, stores: &BTreeSet<StoreId>, servers: &BTreeSet<ServerId>) -> BTreeSet<StoreId> {
+    let stays = |store: &StoreId| server_of(state, *store).is_some_and(|server| !servers.contains(&server));
+    stores.iter().copied().filter(stays).collect()
+}
 
-    /// The servers that the next job should avoid. All disks of a server share its network.
-    pub fn late_servers(&self) -> &BTreeSet<ServerId> {
-        &self.late_servers
-    }
-
-    /// Decides whether the job starts again without these servers. That needs enough others: `can_spare` says
-    /// whether the chunk would get as many replicas.
-    pub fn leave_behind(
-        &mut self,
-        late: BTreeSet<ServerId>,
-        can_spare: impl Fn(&BTreeSet<ServerId>) -> bool,
-    ) -> bool {
-        let Some(avoided) = [&self.late_servers | &late, late].into_iter().find(can_spare) else {
-            return false;
-        };
-        self.late_servers = avoided;
-        self.doublings = (self.doublings + 1).min(DOUBLINGS_MAX);
-        true
-    }
+fn replicas_among(state: &Metadata, handle: ChunkHandle, stores: BTreeSet<StoreId>) -> usize {
+    Planner::new(state, &StoreView::of(state, stores)).replicas_for_writer(handle)
 }

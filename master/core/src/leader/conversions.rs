@@ -175,6 +175,8 @@ pub struct Conversions {
     round_chunks_left: usize,
     last_jobs: BTreeMap<ChunkHandle, LastJob>,
     jobs: BTreeMap<(ChunkHandle, Epoch), AttemptProgress>,
+    /// As in `StoreObservations`.
+    late_jobs: BTreeSet<(ChunkHandle, Epoch)>,
     /// What stores have received since the last round.
     copied_bytes: BTreeMap<StoreId, u64>,
     /// Numbers and bytes of the waiting chunks: so far in this pass over all chunks, and in the last one.
@@ -188,6 +190,7 @@ impl Conversions {
         self.stores.strip_capable = observed.strip_capable;
         self.stores_without_trim = observed.stores_without_trim;
         self.copied_bytes = observed.copied_bytes;
+        self.late_jobs = observed.late_jobs;
         self.round_chunks_left = ROUND_CHUNKS_MAX;
         self.traffic.observe(now, state);
         for handle in state.storage().jobs().keys() {
@@ -203,7 +206,7 @@ impl Conversions {
         *last_job = LastJob { seen_at: now, failure: Some(why), failures, ..*last_job };
     }
 
-    /// Commands that end the jobs that make no progress, or one of whose stores is down.
+    /// Commands that end the jobs that make no progress, or one of whose stores is down or late.
     pub fn end_late_jobs(&mut self, now: Time, state: &Metadata) -> Vec<Command> {
         let storage = state.storage();
         let mut before = std::mem::take(&mut self.jobs);
@@ -224,7 +227,8 @@ impl Conversions {
                 .into_iter()
                 .map(|(store, _)| store)
                 .chain(storage.chunks().holders(chunk).replicas().iter().copied());
-            if is_stalled || needed.any(|store| !storage.stores().is_up(store)) {
+            let is_late = self.late_jobs.contains(&(handle, *epoch));
+            if is_stalled || is_late || needed.any(|store| !storage.stores().is_up(store)) {
                 let report = JobReport::GaveUp(JobFailure::Late);
                 self.on_failure(now, handle, JobFailure::Late);
                 commands.push(Command::Recoded { handle, epoch: *epoch, store: chunk.primary, report });

@@ -7,7 +7,7 @@ use crate::planner::{Planner, StoreView};
 use crate::state::storage::stores::fullness::FillLimit;
 use crate::{Answer, CodingJob, Command, Decision, JobPlan, Metadata, require};
 use common::wire::strips::{JobFailure, JobReport};
-use common::{ChunkHandle, Code, Epoch, Feature, Refusal, ServerId, Span, StoreId, Time};
+use common::{ChunkHandle, Code, Epoch, Feature, Refusal, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of failures that are kept until the next round of conversions.
@@ -54,6 +54,8 @@ pub struct StoreObservations {
     pub stores_without_trim: BTreeSet<StoreId>,
     /// The jobs that have failed since the last round.
     pub failed_jobs: Vec<(ChunkHandle, JobFailure)>,
+    /// The jobs that have to end, because other servers would serve their writers sooner.
+    pub late_jobs: BTreeSet<(ChunkHandle, Epoch)>,
     /// The chunks whose last job has recently failed for lack of sound strips or of space.
     pub paused_rebuilds: BTreeSet<ChunkHandle>,
     /// The chunks in which a job has recently found a block that too many strips lack.
@@ -70,15 +72,17 @@ impl Leadership {
         let FailedJobs { recent, paused_until: paused, damaged_until: damaged } = &mut self.failed_jobs;
         paused.retain(|_, until| now < *until);
         damaged.retain(|_, until| now < *until);
-        self.awaited_replicas.forget_ended(now, state);
+        let strip_capable = self.leases.stores_supporting_strips(state);
+        let copied_bytes = self.copied_bytes.take_recent();
         StoreObservations {
-            strip_capable: self.leases.stores_supporting_strips(state),
+            late_jobs: self.awaited_replicas.late_jobs(now, state, &strip_capable, &copied_bytes),
+            strip_capable,
             stores_without_trim: self.leases.stores_keeping_truncated_data(state),
             failed_jobs: std::mem::take(recent),
             paused_rebuilds: paused.keys().copied().collect(),
             damaged_chunks: damaged.keys().copied().collect(),
             blocked_chunks: self.blocked_chunks.take(),
-            copied_bytes: self.copied_bytes.take_recent(),
+            copied_bytes,
         }
     }
 
@@ -110,14 +114,12 @@ impl Leadership {
         }
     }
 
-    /// A client wants to write to a coded chunk, which gets replicas for that. Its primary asks again for as
-    /// long as the client retries.
+    /// A client wants to write to a coded chunk, which gets replicas for that.
     ///
     /// # Errors
     /// No file has the chunk any more, it cannot be read, or no stores have space for it.
     pub fn on_uncode(
-        &mut self,
-        now: Time,
+        &self,
         state: &Metadata,
         store: StoreId,
         handle: ChunkHandle,
@@ -125,36 +127,13 @@ impl Leadership {
     ) -> Answer<Decision> {
         let storage = state.storage();
         let chunk = storage.chunks().find(handle)?;
-        if (chunk.epoch, chunk.primary) != (epoch, store) || chunk.code().is_none() {
+        let has_begun = matches!(
+            storage.jobs().get(&handle),
+            Some(CodingJob::Building { plan: JobPlan::Decode { is_urgent: true, .. }, .. })
+        );
+        if (chunk.epoch, chunk.primary) != (epoch, store) || chunk.code().is_none() || has_begun {
             return storage.config_for_store(handle).map(Decision::Answer);
         }
-
-        let server_of = |store: &StoreId| storage.store(*store).map(|record| record.server);
-        let capable_without = |servers: &BTreeSet<ServerId>| {
-            let mut stores = self.leases.stores_supporting_strips(state);
-            stores.retain(|store| server_of(store).is_some_and(|server| !servers.contains(&server)));
-            stores
-        };
-        let replicas_without = |servers: &BTreeSet<ServerId>| {
-            Planner::new(state, &StoreView::of(state, capable_without(servers))).replicas_for_writer(handle)
-        };
-        let wait = self.awaited_replicas.on_request(now, handle);
-
-        if let Some(CodingJob::Building {
-            plan: JobPlan::Decode { stores, is_urgent: true }, built, ..
-        }) = storage.jobs().get(&handle)
-        {
-            let unfinished = stores.iter().enumerate().filter(|(at, _)| built >> at & 1 == 0);
-            let late = unfinished.filter_map(|(_, store)| server_of(store)).collect();
-            let can_spare = |servers: &BTreeSet<ServerId>| replicas_without(servers) >= stores.len();
-            if wait.is_time_over(now, epoch) && *built != 0 && wait.leave_behind(late, can_spare) {
-                // The next request plans anew. A plan made now could wait for the space and turns of this job.
-                let report = JobReport::GaveUp(JobFailure::Late);
-                return Ok(Decision::Propose(Command::Recoded { handle, epoch, store, report }));
-            }
-            return storage.config_for_store(handle).map(Decision::Answer);
-        }
-
         require(state.contents().part_of(handle).is_some(), Code::NoSuchChunk, handle)?;
         require(
             storage.chunks().holders(chunk).redundancy(|id| storage.stores().is_up(id)) > 0,
@@ -166,10 +145,8 @@ impl Leadership {
             Planner::new(state, &StoreView::of(state, strip_capable))
                 .stores_for_replicas(handle, FillLimit::Ordinary)
         };
-        let none = BTreeSet::new();
-        let avoided = Some(wait.late_servers())
-            .filter(|late| !late.is_empty() && replicas_without(late) >= replicas_without(&none));
-        let Ok(stores) = among(capable_without(avoided.unwrap_or(&none))) else {
+        let capable = self.leases.stores_supporting_strips(state);
+        let Ok(stores) = among(self.awaited_replicas.candidates(state, handle, capable)) else {
             // A new leader may not know yet which stores support strips. If others would do, let the caller
             // retry.
             let all = storage.all_stores().map(|(id, _)| id).collect();
@@ -183,7 +160,6 @@ impl Leadership {
             ));
         };
 
-        wait.begin_job(now, epoch.next());
         Ok(Decision::Propose(Command::Recode {
             handle,
             epoch,

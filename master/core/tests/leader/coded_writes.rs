@@ -3,6 +3,7 @@
 use crate::cluster::{Cluster, ms};
 use common::wire::strips::JobReport;
 use common::{ChunkHandle, StoreId};
+use master_core::leader::Conversions;
 use master_core::{Command, Decision, JobPlan};
 
 const LENGTH: u32 = 4 << 20;
@@ -17,6 +18,8 @@ fn server_of(store: StoreId) -> u32 {
 
 struct Story {
     cluster: Cluster,
+    conversions: Conversions,
+    has_writer: bool,
     handle: ChunkHandle,
     now_ms: u64,
     /// The stores of each job so far.
@@ -45,7 +48,15 @@ impl Story {
             cluster.apply(Command::Recoded { handle, epoch: epoch(&cluster), store, report });
         }
 
-        let mut story = Story { cluster, handle, now_ms: 0, jobs: vec![], job_began_ms: 0 };
+        let mut story = Story {
+            cluster,
+            conversions: Conversions::default(),
+            has_writer: true,
+            handle,
+            now_ms: 0,
+            jobs: vec![],
+            job_began_ms: 0,
+        };
         story.renew_leases();
         story.ask();
         assert_eq!(story.jobs.len(), 1);
@@ -64,11 +75,19 @@ impl Story {
         self.jobs[job].iter().copied().map(server_of).collect()
     }
 
-    fn ask(&mut self) {
+    fn run_round(&mut self) {
         let Cluster { leader, state, .. } = &mut self.cluster;
+        let now = ms(self.now_ms);
+        self.conversions.on_store_observations(now, state, leader.take_store_observations(now, state));
+        for command in self.conversions.end_late_jobs(now, state) {
+            self.cluster.apply(command);
+        }
+    }
+
+    fn ask(&mut self) {
+        let Cluster { leader, state, .. } = &self.cluster;
         let config = state.storage().config(self.handle).unwrap();
-        leader.take_store_observations(ms(self.now_ms), state);
-        let decision = leader.on_uncode(ms(self.now_ms), state, config.primary, self.handle, config.epoch);
+        let decision = leader.on_uncode(state, config.primary, self.handle, config.epoch);
         if let Decision::Propose(command) = decision.unwrap() {
             if let Command::Recode { plan: JobPlan::Decode { stores, .. }, .. } = &command {
                 self.jobs.push(stores.clone());
@@ -84,6 +103,11 @@ impl Story {
         while self.now_ms < until_ms {
             self.now_ms += ASKS_EVERY;
             self.renew_leases();
+            for store in
+                self.jobs.last().unwrap().iter().filter(|store| takes_ms(server_of(**store)) != NEVER)
+            {
+                self.cluster.leader.on_copied_bytes(*store, self.now_ms);
+            }
             let epoch = self.cluster.state.storage().config(self.handle).unwrap().epoch;
             let is_built = |store: &StoreId| self.now_ms - self.job_began_ms >= takes_ms(server_of(*store));
             for store in Vec::from_iter(self.jobs.last().unwrap().iter().copied().filter(is_built)) {
@@ -99,7 +123,10 @@ impl Story {
             if config.code().is_none() {
                 return Some(config.members.len());
             }
-            self.ask();
+            self.run_round();
+            if self.has_writer {
+                self.ask();
+            }
         }
         None
     }
@@ -145,10 +172,34 @@ fn a_late_server_stays_if_the_chunk_would_get_fewer_replicas() {
 }
 
 #[test]
-fn a_job_ends_although_each_choice_has_a_slow_server() {
+fn a_job_does_not_go_back_from_one_slow_server_to_another() {
     let mut story = Story::new(4);
     let first = story.servers_of_job(0);
-    assert_eq!(story.wait(60_000, |server| if first[1..].contains(&server) { 200 } else { 10_000 }), Some(3));
+    assert_eq!(story.wait(33_000, |server| if first[1..].contains(&server) { 200 } else { 30_000 }), Some(3));
+    assert_eq!(story.jobs.len(), 2);
+}
+
+#[test]
+fn a_slow_server_is_better_than_one_that_gets_no_data() {
+    for is_slow_first in [true, false] {
+        let mut story = Story::new(4);
+        let first = story.servers_of_job(0);
+        let takes_ms = |server| match server {
+            _ if first[1..].contains(&server) => 200,
+            _ if (server == first[0]) == is_slow_first => 20_000,
+            _ => NEVER,
+        };
+        assert_eq!(story.wait(34_000, takes_ms), Some(3));
+    }
+}
+
+#[test]
+fn a_late_job_frees_its_stores_although_its_writer_has_gone() {
+    let mut story = Story::new(4);
+    let closed = story.servers_of_job(0)[0];
+    story.has_writer = false;
+    assert_eq!(story.wait(3000, |server| if server == closed { NEVER } else { 200 }), None);
+    assert!(story.cluster.state.storage().jobs().get(&story.handle).is_none());
 }
 
 #[test]
