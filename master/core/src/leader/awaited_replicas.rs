@@ -4,7 +4,6 @@
 //!
 //! A busy cluster delays all replicas, so a store is late only in comparison with one that has finished.
 
-use super::copy_progress::AttemptProgress;
 use crate::planner::{Planner, StoreView};
 use crate::{CodingJob, JobPlan, Metadata};
 use common::limits::{BUSY_TIMEOUT_MS, REPAIR_ATTEMPT_MS};
@@ -17,7 +16,8 @@ const LATE_FACTOR: u64 = 5;
 const LATE_AFTER_MIN: Span = Span::from_ms(BUSY_TIMEOUT_MS);
 /// Each new start doubles the time, so that a busy cluster does not try all its servers.
 const DOUBLINGS_MAX: u32 = 5;
-/// Stores that have received nothing for two of their reports are worse than those that were late before.
+/// A store that has reported no data in this time from the beginning of its job is worse than those that were late
+/// before it. A later pause proves nothing, since a very slow store has those, too.
 const SILENT_AFTER: Span = Span::from_ms(2 * FIGURES_MS);
 /// How often other servers are sought for a late job. Each search examines all stores.
 const SEARCH_EVERY: Span = Span::from_ms(1000);
@@ -43,15 +43,21 @@ struct Job {
     seen_at: Time,
     /// How long the last finished replica has taken.
     built_after: Span,
-    /// The progress of the unfinished replicas.
-    progress: AttemptProgress,
+    /// The stores that have reported copied data, of any chunk.
+    receivers: BTreeSet<StoreId>,
     search_at: Time,
 }
 
 impl Job {
     fn new(now: Time, epoch: Epoch) -> Job {
-        let progress = AttemptProgress::new(now);
-        Job { epoch, began: now, seen_at: now, built_after: Span(0), progress, search_at: now }
+        Job {
+            epoch,
+            began: now,
+            seen_at: now,
+            built_after: Span(0),
+            receivers: BTreeSet::new(),
+            search_at: now,
+        }
     }
 }
 
@@ -95,7 +101,7 @@ impl AwaitedReplicas {
             let Wait { job, doublings, late_servers } = self.observe(now, handle, *epoch);
             let unfinished =
                 || (0..).zip(stores).filter(|(at, _)| built >> at & 1 == 0).map(|(_, store)| *store);
-            unfinished().for_each(|store| job.progress.observe(now, store, copied_bytes));
+            job.receivers.extend(stores.iter().filter(|store| copied_bytes.get(store) > Some(&0)));
             let limit = Span(LATE_FACTOR * job.built_after.0).max(LATE_AFTER_MIN);
             if *built == 0 || now.since(job.began).0 >> *doublings <= limit.0 || now < job.search_at {
                 continue;
@@ -104,7 +110,8 @@ impl AwaitedReplicas {
             job.search_at = now + SEARCH_EVERY;
             let late: BTreeSet<ServerId> = unfinished().filter_map(|store| server_of(state, store)).collect();
             let with_earlier = &*late_servers | &late;
-            let alone = (job.progress.stalled_for(now) > SILENT_AFTER).then_some(late);
+            let are_silent = unfinished().all(|store| !job.receivers.contains(&store));
+            let alone = (are_silent && now.since(job.began) > SILENT_AFTER).then_some(late);
             let can_spare = |servers: &BTreeSet<ServerId>| {
                 replicas_among(state, handle, without(state, capable, servers)) >= stores.len()
             };

@@ -103,9 +103,10 @@ impl Story {
         while self.now_ms < until_ms {
             self.now_ms += ASKS_EVERY;
             self.renew_leases();
-            for store in
-                self.jobs.last().unwrap().iter().filter(|store| takes_ms(server_of(**store)) != NEVER)
-            {
+            // A slow store can report nothing for a long time, so only its beginning shows here.
+            let is_beginning = self.now_ms - self.job_began_ms < 1000;
+            let receives = |store: &&StoreId| is_beginning && takes_ms(server_of(**store)) != NEVER;
+            for store in self.jobs.last().unwrap().iter().filter(receives) {
                 self.cluster.leader.on_copied_bytes(*store, self.now_ms);
             }
             let epoch = self.cluster.state.storage().config(self.handle).unwrap().epoch;
