@@ -14,6 +14,16 @@ const FILES: usize = 8;
 
 #[test]
 fn coded_files_are_overwritten_while_no_data_reaches_a_server() {
+    overwrite_beside_closed_server(None, 3);
+}
+
+#[test]
+fn coded_files_get_two_replicas_if_no_data_reaches_the_only_server_for_a_third() {
+    overwrite_beside_closed_server(Some("cs3"), 2);
+}
+
+/// The closed server is `cs4`. Expects this many replicas afterwards.
+fn overwrite_beside_closed_server(killed: Option<&str>, replicas: usize) {
     if !(require(&[Need::Program("nft")]) && prepare_network()) {
         return;
     }
@@ -38,6 +48,9 @@ fn coded_files_are_overwritten_while_no_data_reaches_a_server() {
         client.admin().set_erasure(b"/", None).await.unwrap();
         wait_until_settled(&client).await.unwrap();
 
+        if let Some(name) = killed {
+            cluster.kill(name).unwrap();
+        }
         let closed = cluster.store("cs4").unwrap().unwrap();
         let stores = client.admin().stores().await.unwrap();
         let port = stores.iter().find(|info| info.store == closed).unwrap().addr.port();
@@ -50,6 +63,7 @@ fn coded_files_are_overwritten_while_no_data_reaches_a_server() {
             assert!(client.read(path).await.unwrap() == data);
             let config = chunks(&client, path).await.unwrap().remove(0);
             assert!(config.code().is_none() && !config.members.contains(&closed), "{config:?}");
+            assert_eq!(config.members.len(), replicas, "{config:?}");
         }
     });
 }

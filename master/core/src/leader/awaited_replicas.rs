@@ -2,12 +2,12 @@
 //! store can keep its lease while little or no data reaches it, as behind a firewall. Nobody reports it then,
 //! since it is no replica yet.
 //!
-//! A busy cluster delays all replicas, so a store is late only in comparison with one that has finished.
+//! The rule is that of every write: it may go on without a slow or silent replica, as long as two remain. A busy
+//! cluster delays all replicas, so a store is late only in comparison with those that have finished.
 
 use crate::planner::{Planner, StoreView};
 use crate::{CodingJob, JobPlan, Metadata};
-use common::limits::{BUSY_TIMEOUT_MS, REPAIR_ATTEMPT_MS};
-use common::wire::figures::FIGURES_MS;
+use common::limits::{BUSY_TIMEOUT_MS, MIN_REPLICAS, REPAIR_ATTEMPT_MS};
 use common::{ChunkHandle, Epoch, ServerId, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,9 +16,6 @@ const LATE_FACTOR: u64 = 5;
 const LATE_AFTER_MIN: Span = Span::from_ms(BUSY_TIMEOUT_MS);
 /// Each new start doubles the time, so that a busy cluster does not try all its servers.
 const DOUBLINGS_MAX: u32 = 5;
-/// A store that has reported no data in this time from the beginning of its job is worse than those that were late
-/// before it. A later pause proves nothing, since a very slow store has those, too.
-const SILENT_AFTER: Span = Span::from_ms(2 * FIGURES_MS);
 /// How often other servers are sought for a late job. Each search examines all stores.
 const SEARCH_EVERY: Span = Span::from_ms(1000);
 const REMEMBERED_FOR: Span = Span::from_ms(REPAIR_ATTEMPT_MS);
@@ -43,21 +40,12 @@ struct Job {
     seen_at: Time,
     /// How long the last finished replica has taken.
     built_after: Span,
-    /// The stores that have reported copied data, of any chunk.
-    receivers: BTreeSet<StoreId>,
     search_at: Time,
 }
 
 impl Job {
     fn new(now: Time, epoch: Epoch) -> Job {
-        Job {
-            epoch,
-            began: now,
-            seen_at: now,
-            built_after: Span(0),
-            receivers: BTreeSet::new(),
-            search_at: now,
-        }
+        Job { epoch, began: now, seen_at: now, built_after: Span(0), search_at: now }
     }
 }
 
@@ -79,14 +67,14 @@ impl AwaitedReplicas {
         }
     }
 
-    /// The jobs that have to start again without their late servers. That needs other servers for as many
-    /// replicas. A job whose writer has gone ends, too, since it takes a turn of its stores.
+    /// The jobs that have to start again without their late servers. The next job gets fewer replicas if no
+    /// other server is left, and a repair adds the rest. A job whose writer has gone ends, too, since it takes a
+    /// turn of its stores.
     pub fn late_jobs(
         &mut self,
         now: Time,
         state: &Metadata,
         capable: &BTreeSet<StoreId>,
-        copied_bytes: &BTreeMap<StoreId, u64>,
     ) -> BTreeSet<(ChunkHandle, Epoch)> {
         let storage = state.storage();
         let is_coded = |handle| storage.chunk(handle).is_some_and(|chunk| chunk.code().is_some());
@@ -100,22 +88,21 @@ impl AwaitedReplicas {
             };
             let Wait { job, doublings, late_servers } = self.observe(now, handle, *epoch);
             let unfinished =
-                || (0..).zip(stores).filter(|(at, _)| built >> at & 1 == 0).map(|(_, store)| *store);
-            job.receivers.extend(stores.iter().filter(|store| copied_bytes.get(store) > Some(&0)));
+                (0..).zip(stores).filter(|(at, _)| built >> at & 1 == 0).map(|(_, store)| *store);
+            let finished = built.count_ones() as usize;
+            let can_compare = finished > 0 && finished >= MIN_REPLICAS.min(stores.len() - 1);
             let limit = Span(LATE_FACTOR * job.built_after.0).max(LATE_AFTER_MIN);
-            if *built == 0 || now.since(job.began).0 >> *doublings <= limit.0 || now < job.search_at {
+            if !can_compare || now.since(job.began).0 >> *doublings <= limit.0 || now < job.search_at {
                 continue;
             }
 
             job.search_at = now + SEARCH_EVERY;
-            let late: BTreeSet<ServerId> = unfinished().filter_map(|store| server_of(state, store)).collect();
-            let with_earlier = &*late_servers | &late;
-            let are_silent = unfinished().all(|store| !job.receivers.contains(&store));
-            let alone = (are_silent && now.since(job.began) > SILENT_AFTER).then_some(late);
+            let late: BTreeSet<ServerId> = unfinished.filter_map(|store| server_of(state, store)).collect();
+            let choices = [&*late_servers | &late, late];
             let can_spare = |servers: &BTreeSet<ServerId>| {
-                replicas_among(state, handle, without(state, capable, servers)) >= stores.len()
+                replicas_among(state, handle, without(state, capable, servers)) >= MIN_REPLICAS
             };
-            if let Some(avoided) = [with_earlier].into_iter().chain(alone).find(can_spare) {
+            if let Some(avoided) = choices.into_iter().find(can_spare) {
                 *late_servers = avoided;
                 *doublings = (*doublings + 1).min(DOUBLINGS_MAX);
                 late_jobs.insert((handle, *epoch));
@@ -133,8 +120,7 @@ impl AwaitedReplicas {
     ) -> BTreeSet<StoreId> {
         let Some(wait) = self.0.get(&handle) else { return capable };
         let others = without(state, &capable, &wait.late_servers);
-        let replicas = |stores: &BTreeSet<StoreId>| replicas_among(state, handle, stores.clone());
-        if replicas(&others) >= replicas(&capable) { others } else { capable }
+        if replicas_among(state, handle, others.clone()) >= MIN_REPLICAS { others } else { capable }
     }
 }
 

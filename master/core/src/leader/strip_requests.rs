@@ -73,16 +73,15 @@ impl Leadership {
         paused.retain(|_, until| now < *until);
         damaged.retain(|_, until| now < *until);
         let strip_capable = self.leases.stores_supporting_strips(state);
-        let copied_bytes = self.copied_bytes.take_recent();
         StoreObservations {
-            late_jobs: self.awaited_replicas.late_jobs(now, state, &strip_capable, &copied_bytes),
+            late_jobs: self.awaited_replicas.late_jobs(now, state, &strip_capable),
             strip_capable,
             stores_without_trim: self.leases.stores_keeping_truncated_data(state),
             failed_jobs: std::mem::take(recent),
             paused_rebuilds: paused.keys().copied().collect(),
             damaged_chunks: damaged.keys().copied().collect(),
             blocked_chunks: self.blocked_chunks.take(),
-            copied_bytes,
+            copied_bytes: self.copied_bytes.take_recent(),
         }
     }
 

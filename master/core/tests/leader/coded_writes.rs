@@ -1,6 +1,7 @@
 //! The writer of a coded chunk waits for its new replicas, of which some are late.
 
 use crate::cluster::{Cluster, ms};
+use common::wire::client_master::{Mutation, Policy};
 use common::wire::strips::JobReport;
 use common::{ChunkHandle, StoreId};
 use master_core::leader::Conversions;
@@ -28,12 +29,18 @@ struct Story {
 }
 
 impl Story {
-    /// A chunk with the code 2+2, whose writer's first job has begun.
     fn new(servers: u32) -> Story {
+        Story::with_replicas(servers, 3)
+    }
+
+    /// A chunk with the code 2+2, whose writer's first job has begun.
+    fn with_replicas(servers: u32, replicas: u8) -> Story {
         let mut cluster = Cluster::new(0);
         for store in (1..=servers * DISKS).map(StoreId) {
             cluster.register_on(server_of(store), store, 1);
         }
+        let policy = Policy { replication: Some(replicas), ..Policy::default() };
+        cluster.mutate(Mutation::SetPolicy { path: b"/".into(), policy });
         let config = cluster.chunk("/f");
         let handle = config.handle;
         let epoch = |cluster: &Cluster| cluster.state.storage().config(handle).unwrap().epoch;
@@ -75,6 +82,14 @@ impl Story {
         self.jobs[job].iter().copied().map(server_of).collect()
     }
 
+    fn stop_spare_servers(&mut self) {
+        let used = self.servers_of_job(0);
+        let stores = self.cluster.state.storage().all_stores().map(|(store, _)| store);
+        for store in Vec::from_iter(stores.filter(|store| !used.contains(&server_of(*store)))) {
+            self.cluster.down(store);
+        }
+    }
+
     fn run_round(&mut self) {
         let Cluster { leader, state, .. } = &mut self.cluster;
         let now = ms(self.now_ms);
@@ -103,12 +118,6 @@ impl Story {
         while self.now_ms < until_ms {
             self.now_ms += ASKS_EVERY;
             self.renew_leases();
-            // A slow store can report nothing for a long time, so only its beginning shows here.
-            let is_beginning = self.now_ms - self.job_began_ms < 1000;
-            let receives = |store: &&StoreId| is_beginning && takes_ms(server_of(**store)) != NEVER;
-            for store in self.jobs.last().unwrap().iter().filter(receives) {
-                self.cluster.leader.on_copied_bytes(*store, self.now_ms);
-            }
             let epoch = self.cluster.state.storage().config(self.handle).unwrap().epoch;
             let is_built = |store: &StoreId| self.now_ms - self.job_began_ms >= takes_ms(server_of(*store));
             for store in Vec::from_iter(self.jobs.last().unwrap().iter().copied().filter(is_built)) {
@@ -163,35 +172,63 @@ fn replicas_that_all_take_long_are_not_late() {
 }
 
 #[test]
-fn a_late_server_stays_if_the_chunk_would_get_fewer_replicas() {
-    let mut story = Story::new(4);
-    let first = story.servers_of_job(0);
-    let spare = (1..=4 * DISKS).map(StoreId).filter(|store| !first.contains(&server_of(*store)));
-    spare.for_each(|store| story.cluster.down(store));
-    assert_eq!(story.wait(60_000, |server| if server == first[0] { 30_000 } else { 200 }), Some(3));
+fn one_quick_server_does_not_make_two_others_late() {
+    let mut story = Story::new(7);
+    let quickest = story.servers_of_job(0)[0];
+    assert_eq!(story.wait(30_000, |server| if server == quickest { 200 } else { 30_000 }), Some(3));
     assert_eq!(story.jobs.len(), 1);
 }
 
 #[test]
-fn a_job_does_not_go_back_from_one_slow_server_to_another() {
+fn the_write_goes_on_with_two_replicas_if_no_server_is_spare() {
     let mut story = Story::new(4);
     let first = story.servers_of_job(0);
-    assert_eq!(story.wait(33_000, |server| if first[1..].contains(&server) { 200 } else { 30_000 }), Some(3));
+    story.stop_spare_servers();
+    assert_eq!(story.wait(3000, |server| if server == first[0] { NEVER } else { 200 }), Some(2));
     assert_eq!(story.jobs.len(), 2);
 }
 
 #[test]
-fn a_slow_server_is_better_than_one_that_gets_no_data() {
-    for is_slow_first in [true, false] {
+fn the_write_goes_on_with_two_replicas_if_the_spare_server_is_late_too() {
+    for (first_ms, spare_ms) in [(30_000, 30_000), (30_000, NEVER), (NEVER, 30_000), (NEVER, NEVER)] {
         let mut story = Story::new(4);
         let first = story.servers_of_job(0);
         let takes_ms = |server| match server {
             _ if first[1..].contains(&server) => 200,
-            _ if (server == first[0]) == is_slow_first => 20_000,
-            _ => NEVER,
+            _ if server == first[0] => first_ms,
+            _ => spare_ms,
         };
-        assert_eq!(story.wait(34_000, takes_ms), Some(3));
+        assert_eq!(story.wait(7000, takes_ms), Some(2));
+        assert_eq!(story.jobs.len(), 3);
     }
+}
+
+#[test]
+fn a_chunk_with_two_replicas_gets_a_spare_server() {
+    let mut story = Story::with_replicas(4, 2);
+    let closed = story.servers_of_job(0)[0];
+    assert_eq!(story.wait(3000, |server| if server == closed { NEVER } else { 200 }), Some(2));
+}
+
+#[test]
+fn a_late_server_stays_if_only_one_replica_would_remain() {
+    let mut story = Story::with_replicas(4, 2);
+    let first = story.servers_of_job(0);
+    story.stop_spare_servers();
+    assert_eq!(story.wait(30_000, |server| if server == first[0] { 30_000 } else { 200 }), Some(2));
+    assert_eq!(story.jobs.len(), 1);
+}
+
+#[test]
+fn the_second_of_two_replicas_returns_to_a_slow_server_if_the_others_get_no_data() {
+    let mut story = Story::with_replicas(4, 2);
+    let first = story.servers_of_job(0);
+    let takes_ms = |server| match server {
+        _ if server == first[0] => 200,
+        _ if server == first[1] => 10_000,
+        _ => NEVER,
+    };
+    assert_eq!(story.wait(60_000, takes_ms), Some(2));
 }
 
 #[test]
