@@ -2,7 +2,7 @@
 //! store can keep its lease while little or no data reaches it, as behind a firewall. Nobody reports it then,
 //! since it is no replica yet.
 //!
-//! The rule is that of every write: it may go on without a slow or silent replica, as long as two remain. A busy
+//! Like other writes, this one may go on without a slow or silent replica, as long as two remain. A busy
 //! cluster delays all replicas, so a store is late only in comparison with those that have finished.
 
 use crate::planner::{Planner, StoreView};
@@ -98,11 +98,15 @@ impl AwaitedReplicas {
 
             job.search_at = now + SEARCH_EVERY;
             let late: BTreeSet<ServerId> = unfinished.filter_map(|store| server_of(state, store)).collect();
-            let choices = [&*late_servers | &late, late];
-            let can_spare = |servers: &BTreeSet<ServerId>| {
-                replicas_among(state, handle, without(state, capable, servers)) >= MIN_REPLICAS
+            let with_earlier = &*late_servers | &late;
+            let replicas_without = |servers| replicas_among(state, handle, without(state, capable, servers));
+            // A larger job would depend on several servers that were late before, and could not leave them again.
+            let avoided = if replicas_without(&with_earlier) >= MIN_REPLICAS {
+                Some(with_earlier)
+            } else {
+                (MIN_REPLICAS..=stores.len()).contains(&replicas_without(&late)).then_some(late)
             };
-            if let Some(avoided) = choices.into_iter().find(can_spare) {
+            if let Some(avoided) = avoided {
                 *late_servers = avoided;
                 *doublings = (*doublings + 1).min(DOUBLINGS_MAX);
                 late_jobs.insert((handle, *epoch));

@@ -204,6 +204,19 @@ fn the_write_goes_on_with_two_replicas_if_the_spare_server_is_late_too() {
 }
 
 #[test]
+fn the_last_two_servers_are_not_left_for_those_that_were_late_before() {
+    let mut story = Story::new(4);
+    let first = story.servers_of_job(0);
+    let takes_ms = |last_ms| {
+        let quick = [(first[1], 200), (first[2], last_ms)];
+        move |server| quick.iter().find(|(quick, _)| *quick == server).map_or(NEVER, |(_, ms)| *ms)
+    };
+    assert_eq!(story.wait(6400, takes_ms(200)), None);
+    assert_eq!(story.jobs.len(), 3);
+    assert_eq!(story.wait(30_000, takes_ms(20_000)), Some(2));
+}
+
+#[test]
 fn a_chunk_with_two_replicas_gets_a_spare_server() {
     let mut story = Story::with_replicas(4, 2);
     let closed = story.servers_of_job(0)[0];
