@@ -43,6 +43,11 @@ impl Health {
         self.lacking
     }
 
+    /// The same problems, as if no chunk lacked a replica.
+    pub fn without_lacking(self) -> Health {
+        Health { lacking: 0, ..self }
+    }
+
     /// The problems that this build knows, each with the things that it names.
     pub fn problems(&self) -> impl Iterator<Item = (ProblemCode, &[String])> {
         self.problems.iter().filter_map(|(code, items)| Some((ProblemCode::from_name(code)?, &items[..])))

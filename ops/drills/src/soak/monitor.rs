@@ -12,7 +12,8 @@ use crate::drill::outcome::format_seconds;
 use crate::health::Health;
 use crate::timeline;
 use anyhow::anyhow;
-use client::Client;
+use client::{Absence, Client};
+use common::limits::REPLICATION_DEFAULT;
 use common::problem::ProblemCode::{self, *};
 use common::wire::StoreInfo;
 use ops::process::ProcessStatus;
@@ -52,6 +53,37 @@ pub(super) fn room_for_files(stores: &[StoreInfo]) -> u64 {
     room_by_host(stores).values().sum::<u64>() / 3
 }
 
+/// Leaves out the missing replicas if the manual allows all of them: deleted files may give one up while too few
+/// hosts have space.
+pub(super) fn excuse_trash(run: &Run<'_>, client: &Client, stores: &[StoreInfo], health: Health) -> Health {
+    let count_again = || {
+        let thinned = run.wait(client.admin().what_if(Absence::default())).ok()?.thinned_trash;
+        let later = run.wait(async { anyhow::Ok(Health::of(client).await) }).ok()?;
+        later.is_from_leader().then(|| Recount { thinned, lacking: later.lacking() })
+    };
+    if lacks_only_trash(stores, health.lacking(), count_again) { health.without_lacking() } else { health }
+}
+
+/// The chunks of deleted files that have given up a replica, and a moment later all chunks that lack one.
+struct Recount {
+    thinned: u64,
+    lacking: u64,
+}
+
+/// The trash must account for what lacks both before and after it is counted. Otherwise a trash that grows or
+/// shrinks meanwhile could hide a chunk in use.
+fn lacks_only_trash(
+    stores: &[StoreInfo],
+    lacking: u64,
+    count_again: impl FnOnce() -> Option<Recount>,
+) -> bool {
+    let room = room_by_host(stores);
+    let with_space = room.values().filter(|room| **room > 0).count();
+    lacking > 0
+        && with_space < room.len().min(REPLICATION_DEFAULT.into())
+        && count_again().is_some_and(|later| later.thinned >= lacking.max(later.lacking))
+}
+
 /// Asks the masters for their view until the run is over.
 pub(super) fn watch_health(run: &Run<'_>) -> anyhow::Result<()> {
     let config = client::Config { deadline: Duration::from_secs(3), ..run.client_config()? };
@@ -75,6 +107,7 @@ pub(super) fn watch_health(run: &Run<'_>) -> anyhow::Result<()> {
         };
 
         track_space(run, &stores, &mut full);
+        let health = excuse_trash(run, &client, &stores, health);
         let failures = health.problems().map(|(code, _)| code).filter(|code| FAILURES.contains(code));
         let mut wrong =
             BTreeSet::from_iter(failures.chain((health.lacking() > 0).then_some(ReplicasMissing)));
@@ -211,4 +244,40 @@ pub(super) fn measure(run: &Run<'_>, users: &Users) -> anyhow::Result<()> {
 
 fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::{ServerId, StoreId};
+
+    /// Hosts with one store of 750 MiB each, of which so many MiB are in use.
+    fn hosts(used_mib: &[u64]) -> Vec<StoreInfo> {
+        let store = |(used, host): (&u64, u8)| StoreInfo {
+            store: StoreId(host.into()),
+            server: ServerId(host.into()),
+            rack: "r1".into(),
+            addr: ([127, 0, 0, host], 7100).into(),
+            up: true,
+            capacity: 750 << 20,
+            used: used << 20,
+            doubted: false,
+            given_up: false,
+        };
+        used_mib.iter().zip(1..).map(store).collect()
+    }
+
+    #[test]
+    fn only_deleted_files_may_lack_a_replica_and_only_while_too_few_hosts_have_space() {
+        let counts = |thinned, lacking| move || Some(Recount { thinned, lacking });
+        let full = hosts(&[627, 400, 652, 360]);
+        assert!(lacks_only_trash(&full, 50, counts(50, 50)));
+
+        assert!(!lacks_only_trash(&hosts(&[627, 400, 400, 360]), 50, counts(50, 50)), "three have space");
+        assert!(!lacks_only_trash(&hosts(&[400, 360]), 50, counts(50, 50)), "no host is full");
+        assert!(!lacks_only_trash(&full, 51, counts(50, 51)), "a chunk in use lacks a replica");
+        assert!(!lacks_only_trash(&full, 51, counts(55, 56)), "the same, while the trash grows");
+        assert!(!lacks_only_trash(&full, 51, counts(50, 46)), "the same, while the trash shrinks");
+        assert!(!lacks_only_trash(&full, 50, || None), "the masters do not say which chunks these are");
+    }
 }

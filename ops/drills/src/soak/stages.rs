@@ -71,6 +71,7 @@ pub(super) fn rest(run: &Run<'_>, began: Duration) -> anyhow::Result<()> {
     }
     run.retry_for(CONTENT_WITHIN, || {
         let health = run.wait(async { anyhow::Ok(Health::of(run.client()).await) })?;
+        let health = monitor::excuse_trash(run, run.client(), &run.stores()?, health);
         let problems = health.worse_than(&Health::default());
         ensure!(problems.is_empty(), "all faults are over, but health says: {}", problems.join("; "));
         Ok(())
