@@ -43,7 +43,7 @@ impl Health {
         self.lacking
     }
 
-    /// The same problems, as if no chunk lacked a replica.
+    /// Leaves out the chunks that lack a replica, and keeps the other problems.
     pub fn without_lacking(self) -> Health {
         Health { lacking: 0, ..self }
     }
