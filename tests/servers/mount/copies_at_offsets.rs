@@ -110,3 +110,52 @@ fn a_program_with_a_fast_timer_copies_data_that_cannot_be_cloned() {
         m.end();
     }
 }
+
+/// Copies into the first page of a file again and again, with a signal in each millisecond. Another process
+/// counts in a mapping of that page, before the place of the copy, and prints its count.
+const COPY_BESIDE_A_MAPPING: &str = "
+import mmap, os, signal, sys
+source, target = os.open(sys.argv[1], os.O_RDONLY), os.open(sys.argv[2], os.O_RDWR)
+counter = memoryview(mmap.mmap(target, 8)).cast('Q')
+counting, done = mmap.mmap(-1, 1), mmap.mmap(-1, 1)
+if os.fork() == 0:
+    count = 0
+    while not done[0]:
+        count += 1
+        counter[0] += 1
+        counting[0] = 1
+    print(count)
+    sys.exit()
+try:
+    while not counting[0]:
+        os.sched_yield()
+    signal.signal(signal.SIGALRM, lambda *_: None)
+    signal.siginterrupt(signal.SIGALRM, False)
+    signal.setitimer(signal.ITIMER_REAL, 0.001, 0.001)
+    for _ in range(100):
+        os.copy_file_range(source, target, 1 << 17, 0, 1000)
+finally:
+    signal.setitimer(signal.ITIMER_REAL, 0)
+    done[0] = 1
+    os.wait()
+";
+
+#[test]
+fn a_copy_under_a_timer_keeps_what_a_mapping_changes_in_its_first_page() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let mut m = MountedDirectory::new(&[]);
+    fs::write(m.at("source"), vec![7; MIB]).unwrap();
+    fs::write(m.at("target"), vec![0; MIB]).unwrap();
+
+    let mut copy = Command::new("timeout");
+    copy.args(["60", "python3", "-c", COPY_BESIDE_A_MAPPING]).arg(m.at("source")).arg(m.at("target"));
+    let output = copy.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let count: u64 = String::from_utf8(output.stdout).unwrap().trim().parse().unwrap();
+    let target = fs::read(m.at("target")).unwrap();
+    assert_eq!(u64::from_ne_bytes(target[..8].try_into().unwrap()), count);
+    assert_eq!(target[999..1001], [0, 7]);
+    m.end();
+}
